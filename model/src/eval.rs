@@ -7,7 +7,7 @@
 //! - It reads and writes only keys of the range it was given. If a command names a key outside, the
 //!   reply says so.
 //! - The same view, context and command give the same reply and writes. Time and randomness come
-//!   from [`Context`] alone.
+//!   from [`EvalContext`] alone.
 //! - It may be [given up](give_up) at any point, and begun again.
 //! - It never fails: an invalid command gets an error reply.
 
@@ -18,7 +18,7 @@ pub use cancel::{attempt, give_up, is_given_up};
 pub use merge::{merge_records, merge_scan};
 
 use crate::database::ClosedDatabases;
-use crate::footprint::Footprint;
+use crate::footprint::KeyFootprint;
 use crate::memory::{make, RECORD_BYTES};
 use crate::statistics::StatisticsView;
 use crate::time_budget;
@@ -159,7 +159,7 @@ pub fn entries_within<'a, T>(
     map.range::<[u8], _>((Bound::Included(start), end))
 }
 
-/// Distance between the [seeds](Context::seed) of the commands in one evaluation. It is odd, so
+/// Distance between the [seeds](EvalContext::seed) of the commands in one evaluation. It is odd, so
 /// that 2^n consecutive seeds all differ in their lowest n bits.
 pub const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -185,7 +185,7 @@ pub trait WatchTracker {
 
 /// The inputs of an evaluation besides the view.
 #[derive(Clone, Copy, Debug)]
-pub struct Context<'a> {
+pub struct EvalContext<'a> {
     /// Milliseconds since the Unix epoch, by the clocks of a majority of stores. It decides which
     /// keys have expired. It may run backwards, because clocks are set and leaders change.
     pub now_ms: u64,
@@ -204,10 +204,10 @@ pub struct Context<'a> {
     /// The version that all nodes understand. Records of later versions must not be written.
     pub cluster: ClusterVersion,
     /// `None` outside a node.
-    pub cache: Option<&'a dyn crate::cache::CacheState>,
+    pub cache: Option<&'a dyn crate::eviction::KeyAccessStatistics>,
 }
 
-impl Context<'_> {
+impl EvalContext<'_> {
     /// The time from which a new TTL counts: the latest that may be true. So the key stays if `now_ms` turns out to be behind.
     pub fn ttl_start_ms(&self) -> u64 {
         self.now_ms + self.uncertainty_ms
@@ -220,7 +220,7 @@ impl Context<'_> {
     }
 }
 
-/// See [`Context::seed`]. Stored versions have [`Context::latest_ms`] above these bits, which suffices until the year 2527.
+/// See [`EvalContext::seed`]. Stored versions have [`EvalContext::latest_ms`] above these bits, which suffices until the year 2527.
 pub const DISTINCT_SEED_BITS: u32 = 20;
 
 /// The most bytes of values in one reply of a range. A link between stores carries a little more at once.
@@ -254,12 +254,12 @@ pub struct KeyLookupCounts {
     pub expired_fields: u32,
 }
 
-/// The reply to a request that has [waited](WaitRequest::Wait), if a lock key was written. It does not say what is there now.
+/// The reply to a request that has [waited](KeyWaitRequest::Wait), if a lock key was written. It does not say what is there now.
 pub const WOKEN: Bytes = Bytes::from_static(b":2\r\n");
 
 /// A request to begin or to end a wait. No two waits have the same name.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum WaitRequest {
+pub enum KeyWaitRequest {
     /// The reply is to be sent when a lock key that the command [names](Evaluator::named) has been written: its metadata record, not
     /// only others that belong to it. The leader may also send it earlier.
     Wait {
@@ -268,7 +268,7 @@ pub enum WaitRequest {
         /// For so long its client has waited before, in milliseconds. Whoever has waited longest is answered first.
         waited_ms: u64,
         /// Whom a write answers together with it.
-        line: WakeGroup,
+        line: WaitersToWake,
         /// The lock keys that have something to take already, each with how much. The request waits only if all that is meant for
         /// clients which were there before.
         found: Vec<(Bytes, u64)>,
@@ -279,14 +279,14 @@ pub enum WaitRequest {
 
 /// Which of the requests that wait for a lock key a write answers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum WakeGroup {
+pub enum WaitersToWake {
     /// All of them: they take nothing from each other.
     All,
     /// One of those with the same number.
     One(u64),
 }
 
-/// What a command's writes to a lock key mean for the clients that an earlier write to it has [woken](WaitRequest::Wait).
+/// What a command's writes to a lock key mean for the clients that an earlier write to it has [woken](KeyWaitRequest::Wait).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockKeyChange {
     /// Their elements are still there.
@@ -301,7 +301,7 @@ pub enum LockKeyChange {
 
 /// Says which spans an evaluation may [clear](Txn::clear_span).
 #[derive(Clone, Copy)]
-pub struct ClearPolicy<'a> {
+pub struct ClearSpanPolicy<'a> {
     /// Fewer records are removed one by one. So others hear what was removed.
     pub records_min: usize,
     /// The first lock key at or after a key that others hold or wait for. No span may reach it.
@@ -316,7 +316,7 @@ thread_local! {
 /// The effects of a [nested](Txn::nested) evaluation.
 pub struct NestedEffects {
     lookups: KeyLookupCounts,
-    footprint: Footprint,
+    footprint: KeyFootprint,
     writes: BTreeMap<Bytes, Option<Bytes>>,
     new_prefixes: BTreeSet<Vec<u8>>,
     refused: bool,
@@ -344,9 +344,9 @@ pub struct Txn<'a> {
     refused: bool,
     seeds: u32,
     lookups: Cell<KeyLookupCounts>,
-    footprint: Footprint,
+    footprint: KeyFootprint,
     messages: Vec<Bytes>,
-    parking: Option<WaitRequest>,
+    parking: Option<KeyWaitRequest>,
     has_disk_space: bool,
     subscriptions: u32,
     /// See [`close`](Self::close).
@@ -355,7 +355,7 @@ pub struct Txn<'a> {
     micros: u16,
     notes: Vec<u8>,
     author: u64,
-    clearing: Option<ClearPolicy<'a>>,
+    clearing: Option<ClearSpanPolicy<'a>>,
     cleared: Vec<(Bytes, Bytes)>,
 }
 
@@ -377,7 +377,7 @@ impl<'a> Txn<'a> {
             refused: false,
             seeds: 1,
             lookups: Cell::default(),
-            footprint: Footprint::default(),
+            footprint: KeyFootprint::default(),
             messages: Vec::new(),
             parking: None,
             has_disk_space: true,
@@ -431,14 +431,14 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Says how many evaluations of this leader had the same [time](Context::now_ms) before this one. Each counts as a
+    /// Says how many evaluations of this leader had the same [time](EvalContext::now_ms) before this one. Each counts as a
     /// microsecond, so that scripts which follow each other see different times.
     pub fn with_micros(self, earlier: u64) -> Self {
         let micros = earlier.min(999) as u16;
         Txn { micros, ..self }
     }
 
-    /// Microseconds behind [`Context::now_ms`], below 1000.
+    /// Microseconds behind [`EvalContext::now_ms`], below 1000.
     pub fn micros(&self) -> u64 {
         self.micros.into()
     }
@@ -495,7 +495,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Lets the evaluation [clear](Self::clear_span) whole spans. Nested ones may not.
-    pub fn with_clearing(self, clearing: Option<ClearPolicy<'a>>) -> Self {
+    pub fn with_clearing(self, clearing: Option<ClearSpanPolicy<'a>>) -> Self {
         Txn { clearing, ..self }
     }
 
@@ -569,13 +569,13 @@ impl<'a> Txn<'a> {
     }
 
     /// Lets the request wait, or ends such a wait.
-    pub fn park(&mut self, parking: WaitRequest) {
+    pub fn park(&mut self, parking: KeyWaitRequest) {
         self.needs_leader = true;
         self.parking = Some(parking);
     }
 
     /// What the evaluation wants to wait for, if it does.
-    pub fn take_parking(&mut self) -> Option<WaitRequest> {
+    pub fn take_parking(&mut self) -> Option<KeyWaitRequest> {
         self.parking.take()
     }
 
@@ -692,7 +692,7 @@ impl<'a> Txn<'a> {
     }
 
     /// The keys that are [used](Self::uses) so far.
-    pub fn footprint(&self) -> Footprint {
+    pub fn footprint(&self) -> KeyFootprint {
         self.footprint
     }
 
@@ -871,7 +871,7 @@ pub trait Evaluator: Send + Sync {
     /// Evaluates `command`, reading and writing through `txn`; the reply is in the model's
     /// own encoding. A command sent as read-only that leaves writes in `txn` (it met a record
     /// that has expired) is evaluated again on the leader's worker, where writes are allowed.
-    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes;
+    fn evaluate(&self, context: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes;
 
     /// A key strictly inside `[start, end)` and close to `near`, where a split separates no records
     /// that must stay together; `None` if there is none.
@@ -881,7 +881,7 @@ pub trait Evaluator: Send + Sync {
     /// locks, and may take effect without the split. An error refuses the split, and says why.
     fn before_split(
         &self,
-        context: &Context<'_>,
+        context: &EvalContext<'_>,
         cut: &[u8],
         txn: &mut Txn<'_>,
     ) -> Result<(), String> {

@@ -10,33 +10,33 @@ const END_BYTES: usize = 8;
 
 /// The lowest and the highest key that a command has used. The default has no key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Footprint {
+pub struct KeyFootprint {
     lowest: u128,
     highest: u128,
 }
 
-impl Default for Footprint {
+impl Default for KeyFootprint {
     fn default() -> Self {
-        Footprint {
+        KeyFootprint {
             lowest: u128::MAX,
             highest: 0,
         }
     }
 }
 
-impl Footprint {
+impl KeyFootprint {
     /// Adds the key of a Redis key's metadata record, of an item, or of something that is written with an item.
     pub fn add(&mut self, key: &[u8]) {
         let last = key.last_chunk().map_or(0, |end| u64::from_be_bytes(*end));
         let number = u128::from(head(key)) << 64 | u128::from(last ^ key.len() as u64);
-        self.join(Footprint {
+        self.join(KeyFootprint {
             lowest: number,
             highest: number,
         });
     }
 
     /// Adds the keys of `other`.
-    pub fn join(&mut self, other: Footprint) {
+    pub fn join(&mut self, other: KeyFootprint) {
         self.lowest = self.lowest.min(other.lowest);
         self.highest = self.highest.max(other.highest);
     }
@@ -75,8 +75,8 @@ mod tests {
         [&slot_start(slot(user_key))[..], &[db], user_key, &[0, 1]].concat()
     }
 
-    fn of(user_keys: &[&str]) -> Footprint {
-        let mut footprint = Footprint::default();
+    fn of(user_keys: &[&str]) -> KeyFootprint {
+        let mut footprint = KeyFootprint::default();
         for key in user_keys {
             footprint.add(&record_key(0, key.as_bytes()));
         }

@@ -3,7 +3,7 @@
 //! A *journal* names the lock keys of a range that were written since the index last read them.
 //!
 //! Invariant (journal-complete): a lock key that is not in the journal has the same records in the applied state as when it was last
-//! [forgotten](Journal::forget), or as when the journal was opened. If the store can't say that, the journal is lost.
+//! [forgotten](WrittenKeysJournal::forget), or as when the journal was opened. If the store can't say that, the journal is lost.
 //!
 //! A follower may show a lock key as settled that is half written. The rest of the write names the lock key again, before the replica can serve.
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rangekv_proto::RangeId;
 use std::sync::Arc;
 
-/// `[start, end)`, as in [`Context`](crate::eval::Context).
+/// `[start, end)`, as in [`Context`](crate::eval::EvalContext).
 pub type Bounds = (Bytes, Bytes);
 
 /// The lock key of a record that the journal is to note; `None` for any other record.
@@ -24,7 +24,7 @@ pub fn lock_key_bytes(lock_key: &[u8]) -> usize {
 }
 
 /// The applied state of a store.
-pub trait Journals: Send + Sync {
+pub trait JournalSource: Send + Sync {
     /// The ranges of which the store has a replica, whether that leads, follows or learns.
     fn replicas(&self) -> Vec<Bounds>;
 
@@ -33,11 +33,11 @@ pub trait Journals: Send + Sync {
     fn read_under_lease(&self, range: RangeId, read: &mut dyn FnMut(&Bounds)) -> bool;
 
     /// Begins a journal. `None` if the store has no replica with exactly these bounds.
-    fn open(&self, bounds: &Bounds, filter: JournalFilter) -> Option<Box<dyn Journal>>;
+    fn open(&self, bounds: &Bounds, filter: JournalFilter) -> Option<Box<dyn WrittenKeysJournal>>;
 }
 
 /// The keys of a range that were written since an index last read them. It ends when it is dropped.
-pub trait Journal: Send + Sync {
+pub trait WrittenKeysJournal: Send + Sync {
     /// The sum of its [`lock_key_bytes`]; `None` = it is lost.
     fn backlog(&self) -> Option<usize>;
 
@@ -55,7 +55,7 @@ pub trait Journal: Send + Sync {
     fn add(&self, lock_keys: Vec<Bytes>);
 }
 
-/// See [`Journal::changes`].
+/// See [`WrittenKeysJournal::changes`].
 pub struct JournalChanges {
     /// It has every write that was applied before the call.
     pub state: Arc<dyn View + Send + Sync>,

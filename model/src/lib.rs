@@ -2,12 +2,12 @@
 //!
 //! [`eval`] is the contract. The models are crates of their own: `model/redis`, `model/dynamo`, and the state in `pd`.
 
-pub mod cache;
 pub mod database;
 pub mod eval;
+pub mod eviction;
 pub mod footprint;
+pub mod hashed_spans;
 pub mod journal;
-pub mod keyspace;
 pub mod memory;
 pub mod meter;
 pub mod quarantine;

@@ -3,12 +3,12 @@
 //! One command can take more memory than the process may use: by what it reads, as `HGETALL` does, or by what it makes,
 //! as `LCS` does. The kernel would end the process, and the next leader would end at the same command.
 //!
-//! A [`MeteredView`] view counts what is read. Code whose allocations may be much larger than its input calls [`make`] first.
+//! A [`MemoryMeteredView`] view counts what is read. Code whose allocations may be much larger than its input calls [`make`] first.
 //! Replies and writes do so by themselves. The count belongs to the thread, so no caller has to pass it along.
 
 use crate::eval::{attempt, give_up, View, Visitor, WriteVisitor};
 use crate::statistics::StatisticsView;
-use crate::time_budget::{self, Stopwatch};
+use crate::time_budget::{self, EvaluationTimer};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, OnceLock};
@@ -74,22 +74,22 @@ thread_local! {
 }
 
 /// Puts the thread's counts back when it is dropped, even by a panic.
-struct OuterCounts {
+struct MemoryCountsGuard {
     left: usize,
-    stopwatch: Option<Stopwatch>,
+    stopwatch: Option<EvaluationTimer>,
 }
 
-impl OuterCounts {
+impl MemoryCountsGuard {
     #[inline]
-    fn replace(left: usize, stopwatch: Option<Stopwatch>) -> Self {
-        OuterCounts {
+    fn replace(left: usize, stopwatch: Option<EvaluationTimer>) -> Self {
+        MemoryCountsGuard {
             left: LEFT.replace(left),
             stopwatch: time_budget::replace(stopwatch),
         }
     }
 }
 
-impl Drop for OuterCounts {
+impl Drop for MemoryCountsGuard {
     #[inline]
     fn drop(&mut self) {
         LEFT.set(self.left);
@@ -101,22 +101,22 @@ impl Drop for OuterCounts {
 /// [given up](give_up) otherwise.
 #[inline]
 pub fn briefly<T>(evaluation: impl FnOnce() -> T) -> Option<T> {
-    let _outer = OuterCounts::replace(BRIEF_BYTES, Some(Stopwatch::default()));
+    let _outer = MemoryCountsGuard::replace(BRIEF_BYTES, Some(EvaluationTimer::default()));
     attempt(evaluation)
 }
 
 /// Runs an evaluation while `guard` agrees. `None` if it is [given up](give_up).
 pub fn guarded<T>(guard: &MemoryCheck, evaluation: impl FnOnce() -> T) -> Option<T> {
-    struct OuterGuard(Option<(MemoryCheck, EvaluationMemory)>, (usize, usize));
-    impl Drop for OuterGuard {
+    struct MemoryCheckGuard(Option<(MemoryCheck, EvaluationMemory)>, (usize, usize));
+    impl Drop for MemoryCheckGuard {
         fn drop(&mut self) {
             GUARDED.set(self.0.take());
             UNASKED.set(self.1);
         }
     }
-    let _outer = OuterCounts::replace(ASK_EVERY_BYTES, None);
+    let _outer = MemoryCountsGuard::replace(ASK_EVERY_BYTES, None);
     let own = Some((guard.clone(), EvaluationMemory::default()));
-    let _outer_guard = OuterGuard(GUARDED.replace(own), UNASKED.take());
+    let _outer_guard = MemoryCheckGuard(GUARDED.replace(own), UNASKED.take());
     // A part of the evaluation may have caught the refusal, and taken it for another.
     attempt(evaluation).filter(|_| GUARDED.with_borrow(Option::is_some))
 }
@@ -174,7 +174,7 @@ pub fn checkpoint() {
 }
 
 /// A view whose records count towards the memory usage of a [`guarded`] evaluation.
-pub struct MeteredView<'a>(pub &'a dyn View);
+pub struct MemoryMeteredView<'a>(pub &'a dyn View);
 
 fn count(key: &[u8], value: &[u8], is_scanned: bool) {
     let bytes = key.len() + value.len() + RECORD_BYTES;
@@ -187,7 +187,7 @@ fn count(key: &[u8], value: &[u8], is_scanned: bool) {
     make(bytes);
 }
 
-impl View for MeteredView<'_> {
+impl View for MemoryMeteredView<'_> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         self.0.statistics()
     }

@@ -21,7 +21,7 @@ const STEPS_PER_CHECK: u64 = 32;
 pub const TIMED_OUT: &str = "Timeout limit was reached";
 
 /// The payload that [`contained`] catches.
-struct FailurePanic(String);
+struct MeterFailurePanic(String);
 
 /// The payload that [`limited`] catches.
 struct TimeoutPanic;
@@ -94,7 +94,7 @@ pub fn contained<T>(quota: u64, work: impl FnOnce() -> T) -> Result<T, String> {
     let outer = QUOTA.replace(Some(quota));
     let ended = catch_unwind(AssertUnwindSafe(work));
     QUOTA.set(outer);
-    ended.map_err(|payload| match payload.downcast::<FailurePanic>() {
+    ended.map_err(|payload| match payload.downcast::<MeterFailurePanic>() {
         Ok(failed) => failed.0,
         // Only the log gets the message, since it may quote any data.
         Err(panic) if panic.is::<String>() || panic.is::<&str>() => {
@@ -124,7 +124,7 @@ pub fn is_tolerated() -> bool {
 #[cold]
 pub fn fail(why: String) -> ! {
     assert!(is_contained(), "work has failed outside a meter: {why}");
-    resume_unwind(Box::new(FailurePanic(why)))
+    resume_unwind(Box::new(MeterFailurePanic(why)))
 }
 
 /// Lets the [`contained`] work take more steps.

@@ -32,8 +32,8 @@ thread_local! {
 /// within this call, and must not contain one.
 #[inline]
 pub fn evaluating<T>(command: &[u8], evaluation: impl FnOnce() -> T) -> Option<T> {
-    struct OuterCommand(Option<NonNull<[u8]>>);
-    impl Drop for OuterCommand {
+    struct RunningCommandGuard(Option<NonNull<[u8]>>);
+    impl Drop for RunningCommandGuard {
         #[inline]
         fn drop(&mut self) {
             RUNNING.set(self.0);
@@ -43,7 +43,7 @@ pub fn evaluating<T>(command: &[u8], evaluation: impl FnOnce() -> T) -> Option<T
         return None;
     }
     // The outermost command is the one that would be sent again.
-    let outer = OuterCommand(RUNNING.get());
+    let outer = RunningCommandGuard(RUNNING.get());
     RUNNING.set(outer.0.or(Some(command.into())));
     if let Some(planted) = cfg!(debug_assertions).then(|| PLANTED.get()).flatten() {
         planted(command);

@@ -95,7 +95,7 @@ pub struct RecordSummary {
 }
 
 /// Interprets records. Stores keep the results on disk, so a change of them is a change of format.
-pub trait RecordModel: Send + Sync {
+pub trait RecordSummarizer: Send + Sync {
     /// Any bytes are valid.
     fn summarize(&self, key: &[u8], record: &[u8]) -> RecordSummary;
 
@@ -107,7 +107,7 @@ pub trait RecordModel: Send + Sync {
 }
 
 /// A question to [`StatisticsView::sum`]. A *bucket* has all records with one prefix: a database's part of a slot, or a 256th of a table.
-pub struct SumQuery<'a> {
+pub struct RecordCountsQuery<'a> {
     /// Keys that have expired by this time are left out, which takes a read for each. 0 = none.
     pub now_ms: u64,
     /// Selects buckets by their prefix.
@@ -122,5 +122,5 @@ pub struct SumQuery<'a> {
 pub trait StatisticsView: View {
     /// Sums up a first part of `[start, end)`. Returns the span behind that part which only a scan can count. It may be empty, and the
     /// next sum begins at its end.
-    fn sum(&self, start: &Bytes, end: &Bytes, sum: SumQuery<'_>) -> (Bytes, Bytes);
+    fn sum(&self, start: &Bytes, end: &Bytes, sum: RecordCountsQuery<'_>) -> (Bytes, Bytes);
 }

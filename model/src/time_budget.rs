@@ -30,12 +30,12 @@ pub fn now_ns() -> u64 {
 
 /// The time of one evaluation. It begins at the first check, so a short evaluation reads no clock.
 #[derive(Clone, Copy, Default)]
-pub struct Stopwatch {
+pub struct EvaluationTimer {
     looked_ns: Option<u64>,
     used_ns: u64,
 }
 
-impl Stopwatch {
+impl EvaluationTimer {
     /// Gives the evaluation up if its time is over.
     pub fn check(self) -> Self {
         match CLOCK.get() {
@@ -49,19 +49,19 @@ impl Stopwatch {
         let gap_ns = now_ns.saturating_sub(self.looked_ns.unwrap_or(now_ns));
         let used_ns = self.used_ns + gap_ns.min(GAP_MAX_NS);
         let looked_ns = Some(now_ns);
-        (used_ns < BUDGET_NS).then_some(Stopwatch { looked_ns, used_ns })
+        (used_ns < BUDGET_NS).then_some(EvaluationTimer { looked_ns, used_ns })
     }
 }
 
 thread_local! {
     /// `None` unless the thread evaluates [briefly](crate::memory::briefly).
-    static RUNNING: Cell<Option<Stopwatch>> = const { Cell::new(None) };
+    static RUNNING: Cell<Option<EvaluationTimer>> = const { Cell::new(None) };
     static UNSEEN_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Sets the thread's stopwatch, and returns the one before.
 #[inline]
-pub(crate) fn replace(stopwatch: Option<Stopwatch>) -> Option<Stopwatch> {
+pub(crate) fn replace(stopwatch: Option<EvaluationTimer>) -> Option<EvaluationTimer> {
     RUNNING.replace(stopwatch)
 }
 
@@ -100,7 +100,7 @@ mod tests {
 
     fn lasts(checks_us: impl IntoIterator<Item = u64>) -> bool {
         let mut checks = checks_us.into_iter();
-        let last = checks.try_fold(Stopwatch::default(), |watch, us| watch.at(us * 1000));
+        let last = checks.try_fold(EvaluationTimer::default(), |watch, us| watch.at(us * 1000));
         last.is_some()
     }
 

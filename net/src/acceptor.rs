@@ -4,14 +4,14 @@
 //! must call [`PeerInfo::check`] before it serves anything. The gate does not hang up on a client without TLS itself,
 //! so that the frontend can say why in the client's own protocol. The same holds for a connection that [is over the budget](PeerInfo::is_over_budget).
 
-pub mod budget;
+pub mod fd_budget;
 pub(crate) mod http2;
 pub(crate) mod pre_auth;
 
 use crate::audit::{self, AuditOutcome, Entry};
 use crate::stream::MaybeTlsStream;
-use crate::tls::{Principal, Protocol, Role, Tls};
-use budget::{ConnectionQuota, Permit};
+use crate::tls::{Principal, Protocol, Role, TlsContext};
+use fd_budget::{ConnectionPermit, ConnectionQuota};
 use parking_lot::Mutex;
 use pre_auth::{LimitedTcpStream, PreAuthLimit, PreAuthTicket};
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ pub struct ConnectionRules {
     /// The frontend's name in logs.
     pub frontend: &'static str,
     /// `None` = the port has no TLS.
-    pub tls: Option<Arc<Tls>>,
+    pub tls: Option<Arc<TlsContext>>,
     /// What the port speaks, the preferred protocol first.
     pub protocols: &'static [Protocol],
     /// A client with TLS must show a certificate.
@@ -209,7 +209,7 @@ impl PeerInfo {
     }
 
     /// Counts so many `descriptors` of a link until the result is dropped; `None` = the process can't spare them.
-    pub fn admit_link(&self, descriptors: usize) -> Option<Vec<Permit>> {
+    pub fn admit_link(&self, descriptors: usize) -> Option<Vec<ConnectionPermit>> {
         (0..descriptors)
             .map(|_| self.rules.links.admit_link())
             .collect()
@@ -262,7 +262,7 @@ impl PeerInfo {
     async fn welcome(
         mut self,
         tcp: LimitedTcpStream,
-        tls: Arc<Tls>,
+        tls: Arc<TlsContext>,
     ) -> Option<(MaybeTlsStream, Arc<PeerInfo>)> {
         match shake_hands(tcp, &tls, self.rules.protocols).await {
             Ok(stream) => {
@@ -285,7 +285,7 @@ impl PeerInfo {
 
 async fn shake_hands(
     mut tcp: LimitedTcpStream,
-    tls: &Tls,
+    tls: &TlsContext,
     protocols: &[Protocol],
 ) -> io::Result<MaybeTlsStream> {
     match tcp.first_byte().await {

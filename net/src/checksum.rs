@@ -27,7 +27,7 @@ const ANSWER_CHECKED: &str = "checksums,";
 
 /// The format of all frames of one link, in both directions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum FrameFormat {
+pub enum FrameChecksumMode {
     /// Without checksums, as release 0.2.0 has them.
     #[default]
     Plain,
@@ -35,19 +35,19 @@ pub enum FrameFormat {
     Checked,
 }
 
-impl FrameFormat {
+impl FrameChecksumMode {
     pub(crate) fn header_bytes(self) -> usize {
         match self {
-            FrameFormat::Plain => HEADER_BYTES,
-            FrameFormat::Checked => CHECKED_HEADER_BYTES,
+            FrameChecksumMode::Plain => HEADER_BYTES,
+            FrameChecksumMode::Checked => CHECKED_HEADER_BYTES,
         }
     }
 
     /// The format that a caller asks for with `hello`, which is all that it says before the answer.
     pub(crate) fn of_greeting(hello: &[u8]) -> io::Result<Self> {
         match &hello[IN_GREETING] {
-            [0, 0, 0, 0] => Ok(FrameFormat::Plain),
-            found if found == greeting_checksum(hello) => Ok(FrameFormat::Checked),
+            [0, 0, 0, 0] => Ok(FrameChecksumMode::Plain),
+            found if found == greeting_checksum(hello) => Ok(FrameChecksumMode::Checked),
             _ => Err(damaged("a greeting")),
         }
     }
@@ -55,16 +55,16 @@ impl FrameFormat {
     /// The text of the answer that accepts a link of this format.
     pub(crate) fn answer(self) -> String {
         match self {
-            FrameFormat::Plain => ANSWER_PLAIN.into(),
-            FrameFormat::Checked => [ANSWER_CHECKED, ANSWER_PLAIN].concat(),
+            FrameChecksumMode::Plain => ANSWER_PLAIN.into(),
+            FrameChecksumMode::Checked => [ANSWER_CHECKED, ANSWER_PLAIN].concat(),
         }
     }
 
     /// The reverse of [`answer`](Self::answer). A newer store may list more features.
     pub(crate) fn of_answer(text: &str) -> io::Result<Self> {
         match text {
-            ANSWER_PLAIN => Ok(FrameFormat::Plain),
-            _ if text.starts_with(ANSWER_CHECKED) => Ok(FrameFormat::Checked),
+            ANSWER_PLAIN => Ok(FrameChecksumMode::Plain),
+            _ if text.starts_with(ANSWER_CHECKED) => Ok(FrameChecksumMode::Checked),
             _ => Err(damaged("the answer to a greeting")),
         }
     }
@@ -115,7 +115,7 @@ pub(crate) fn check_header(header: &[u8], number: u32) -> io::Result<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::{Frame, FrameBuffers, MAGIC};
+    use crate::frame::{Frame, OutgoingFrame, MAGIC};
     use crate::reader::FrameReader;
     use bytes::Bytes;
 
@@ -128,7 +128,7 @@ mod tests {
         })
     }
 
-    fn sent(mut frame: FrameBuffers, number: u32) -> Vec<u8> {
+    fn sent(mut frame: OutgoingFrame, number: u32) -> Vec<u8> {
         let mut bytes = Vec::new();
         frame.number = Some(number);
         assert!(frame.write(&mut bytes).unwrap());
@@ -137,7 +137,8 @@ mod tests {
 
     /// The frames that a reader without memory for large replies hands out, and whether it has then noticed damage.
     fn received(bytes: &[u8]) -> (Vec<Frame>, bool) {
-        let mut reader = FrameReader::new(Box::new(|_, _| None)).of_format(FrameFormat::Checked);
+        let mut reader =
+            FrameReader::new(Box::new(|_, _| None)).of_format(FrameChecksumMode::Checked);
         let mut frames = Vec::new();
         for chunk in bytes.chunks(29) {
             reader.push(chunk);
@@ -156,23 +157,23 @@ mod tests {
     fn no_flipped_bit_switches_checksums_off() {
         let plain = [&MAGIC[..], &[9; 44], &[0; 4], &[3; 8]].concat();
         let hello = seal_greeting(plain.clone());
-        let format = |hello: &[u8]| FrameFormat::of_greeting(hello).ok();
-        assert_eq!(format(&plain), Some(FrameFormat::Plain));
-        assert_eq!(format(&hello), Some(FrameFormat::Checked));
+        let format = |hello: &[u8]| FrameChecksumMode::of_greeting(hello).ok();
+        assert_eq!(format(&plain), Some(FrameChecksumMode::Plain));
+        assert_eq!(format(&hello), Some(FrameChecksumMode::Checked));
         assert!(flips(&hello).all(|it| format(&it).is_none()));
-        let answer = FrameFormat::Checked.answer().into_bytes();
+        let answer = FrameChecksumMode::Checked.answer().into_bytes();
         let cuts = (0..answer.len()).map(|length| answer[..length].to_vec());
         for damaged in flips(&answer).chain(cuts) {
-            let format = FrameFormat::of_answer(&String::from_utf8_lossy(&damaged));
-            assert_ne!(format.ok(), Some(FrameFormat::Plain));
+            let format = FrameChecksumMode::of_answer(&String::from_utf8_lossy(&damaged));
+            assert_ne!(format.ok(), Some(FrameChecksumMode::Plain));
         }
     }
 
     #[test]
     fn a_frame_that_is_changed_lost_or_doubled_is_noticed_at_once() {
         let [raft, requests] = ["raft", "SET k 1000"].map(Bytes::from);
-        let first = sent(FrameBuffers::new(vec![raft], requests, Bytes::new()), 0);
-        let second = sent(FrameBuffers::heartbeat(), 1);
+        let first = sent(OutgoingFrame::new(vec![raft], requests, Bytes::new()), 0);
+        let second = sent(OutgoingFrame::heartbeat(), 1);
         let (frames, is_damaged) = received(&[&first[..], &second].concat());
         assert!(frames.len() == 2 && frames[0].requests == "SET k 1000" && !is_damaged);
         for damaged in flips(&first).chain([second]) {
@@ -186,8 +187,8 @@ mod tests {
     #[test]
     fn a_reply_that_is_skipped_is_checked_too() {
         let reply = Bytes::from(vec![7; 200_000]);
-        let mut bytes = sent(FrameBuffers::of_reply(5, reply), 0);
-        bytes.extend(sent(FrameBuffers::heartbeat(), 1));
+        let mut bytes = sent(OutgoingFrame::of_reply(5, reply), 0);
+        bytes.extend(sent(OutgoingFrame::heartbeat(), 1));
         let skipped = Vec::from_iter(received(&bytes).0.iter().map(|it| it.skipped));
         assert_eq!(skipped, [Some((5, 200_000)), None]);
         // The token.

@@ -2,9 +2,9 @@
 
 use super::frame::{FRAME_BYTES, MESSAGE_BYTES_MAX};
 use crate::acceptor::pre_auth::LimitedTcpStream;
-use crate::relay::{RelayFinder, Relays};
+use crate::relay::{RelayFinder, RelayTable};
 use crate::stream::MaybeTlsStream;
-use crate::tls::{Principal, Protocol, Tls, HTTP2};
+use crate::tls::{Principal, Protocol, TlsContext, HTTP2};
 use hyper_util::rt::TokioIo;
 use rangekv_proto::internal::internal_client::InternalClient;
 use std::future::Future;
@@ -32,15 +32,15 @@ pub const CONNECTION_WINDOW: u32 = 16 << 20;
 /// Opens connections. The default has no TLS.
 #[derive(Clone, Default)]
 pub struct Dialer {
-    tls: Option<Arc<Tls>>,
+    tls: Option<Arc<TlsContext>>,
     /// The name that the other side's certificate must have; `None` = that of any store.
     store: Option<String>,
-    pub(crate) relays: Arc<Relays>,
+    pub(crate) relays: Arc<RelayTable>,
 }
 
 impl Dialer {
     /// With `tls`, it connects only to holders of a store's certificate.
-    pub fn new(tls: Option<Arc<Tls>>) -> Self {
+    pub fn new(tls: Option<Arc<TlsContext>>) -> Self {
         Dialer {
             tls,
             ..Dialer::default()
@@ -138,7 +138,7 @@ impl Dialer {
         }
     }
 
-    fn checked(&self, stream: MaybeTlsStream, tls: &Tls) -> io::Result<MaybeTlsStream> {
+    fn checked(&self, stream: MaybeTlsStream, tls: &TlsContext) -> io::Result<MaybeTlsStream> {
         let other = stream
             .principal()
             .ok_or_else(|| io::Error::other("it shows no certificate"))?;

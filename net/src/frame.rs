@@ -9,14 +9,14 @@
 //! The other integers are lengths, and all are little-endian. [`crate::checksum`] says how the ends agree on checksums.
 //! The text of a refusal is its reason. Any other answer's text
 //! lists, between commas, the optional features that the store has. `store/src/wire/mod.rs` encodes Raft envelopes, and
-//! `proto/src/frame.rs` requests and responses. An empty frame is a heartbeat.
+//! `proto/src/request_codec.rs` requests and responses. An empty frame is a heartbeat.
 //!
 //! Links share the port with gRPC. Without TLS, `MAGIC` tells them apart: a gRPC connection begins with the `P` of
 //! HTTP/2's preface. With TLS, the handshake names the protocol.
 
 use super::checksum::seal_header;
 use bytes::{Buf, Bytes, BytesMut};
-use rangekv_proto::frame::put_reply_head;
+use rangekv_proto::request_codec::put_reply_head;
 use rangekv_proto::{PeerCall, Request, RequestBody};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -66,7 +66,7 @@ pub fn call_bytes(call: &PeerCall) -> usize {
 /// Encoded messages that wait to be sent, in buffers of a frame's size and what exceeds it.
 /// A buffer is full once it holds `FULL_BYTES`.
 #[derive(Default)]
-pub struct MessageQueue<const FULL_BYTES: usize = FRAME_BYTES> {
+pub struct EncodedMessages<const FULL_BYTES: usize = FRAME_BYTES> {
     /// Full buffers, and how many messages are in each.
     full: VecDeque<(BytesMut, usize)>,
     last: BytesMut,
@@ -75,7 +75,7 @@ pub struct MessageQueue<const FULL_BYTES: usize = FRAME_BYTES> {
     bytes: usize,
 }
 
-impl<const FULL_BYTES: usize> MessageQueue<FULL_BYTES> {
+impl<const FULL_BYTES: usize> EncodedMessages<FULL_BYTES> {
     /// Adds a message, which `encode` appends to a buffer.
     pub fn push(&mut self, encode: impl FnOnce(&mut BytesMut)) {
         if self.last.len() >= FULL_BYTES {
@@ -110,19 +110,19 @@ impl<const FULL_BYTES: usize> MessageQueue<FULL_BYTES> {
 }
 
 /// A frame on its way into the socket.
-pub struct FrameBuffers {
+pub struct OutgoingFrame {
     /// The header, and then the body.
     parts: VecDeque<Bytes>,
     /// Its number on its link, if it has yet to get checksums. The first write computes them, outside of all locks.
     pub(crate) number: Option<u32>,
 }
 
-impl FrameBuffers {
+impl OutgoingFrame {
     /// A frame of these messages; the buffers of each kind follow one another.
     pub fn new(raft: Vec<Bytes>, requests: Bytes, responses: Bytes) -> Self {
         let raft_bytes = raft.iter().map(Bytes::len).sum();
         let lengths = [raft_bytes, requests.len(), responses.len()];
-        FrameBuffers::of(lengths, raft.into_iter().chain([requests, responses]))
+        OutgoingFrame::of(lengths, raft.into_iter().chain([requests, responses]))
     }
 
     /// A frame of one response. It shares the memory of `reply`, and the receiver may [skip](crate::reader) it.
@@ -130,7 +130,7 @@ impl FrameBuffers {
         let mut head = BytesMut::new();
         put_reply_head(&mut head, token, reply.len());
         let lengths = [0, 0, head.len() + reply.len()];
-        FrameBuffers::of(lengths, [head.freeze(), reply].into_iter())
+        OutgoingFrame::of(lengths, [head.freeze(), reply].into_iter())
     }
 
     fn of(lengths: [usize; 3], buffers: impl Iterator<Item = Bytes>) -> Self {
@@ -138,7 +138,7 @@ impl FrameBuffers {
         let header = lengths.map(|bytes| (bytes as u32).to_le_bytes());
         let header = Bytes::copy_from_slice(header.as_flattened());
         let parts = std::iter::once(header).chain(buffers);
-        FrameBuffers {
+        OutgoingFrame {
             parts: parts.filter(|part| !part.is_empty()).collect(),
             number: None,
         }
@@ -146,7 +146,7 @@ impl FrameBuffers {
 
     /// A frame of nothing.
     pub fn heartbeat() -> Self {
-        FrameBuffers::new(Vec::new(), Bytes::new(), Bytes::new())
+        OutgoingFrame::new(Vec::new(), Bytes::new(), Bytes::new())
     }
 
     /// Writes what the socket takes; whether that was all.
@@ -206,7 +206,7 @@ mod tests {
     use std::io::Read;
     use std::net::{TcpListener, TcpStream};
 
-    impl FrameBuffers {
+    impl OutgoingFrame {
         /// Bytes not yet written.
         pub fn bytes(&self) -> usize {
             self.parts.iter().map(Bytes::len).sum()
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn messages_are_cut_into_buffers() {
-        let mut messages: MessageQueue = MessageQueue::default();
+        let mut messages: EncodedMessages = EncodedMessages::default();
         assert!(messages.is_empty());
         for byte in 0..3 {
             let message = vec![byte; FRAME_BYTES / 2 + 1];
@@ -239,9 +239,9 @@ mod tests {
         let (sent, sent_large) = (raft.clone(), large.clone());
         let writing = std::thread::spawn(move || {
             let requests = Bytes::from_static(b"rq");
-            let mut parts = FrameBuffers::new(sent, requests, sent_large);
+            let mut parts = OutgoingFrame::new(sent, requests, sent_large);
             assert!(parts.write(&sender).unwrap());
-            assert!(FrameBuffers::heartbeat().write(&sender).unwrap());
+            assert!(OutgoingFrame::heartbeat().write(&sender).unwrap());
         });
         let (mut reader, mut frames) = (FrameReader::default(), Vec::new());
         let mut chunk = vec![0; 100_003];

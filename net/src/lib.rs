@@ -2,7 +2,7 @@
 //!
 //! [`poll`] is epoll, and [`poll::ports`] lets a thread read sockets of others besides its own work. A
 //! [`link`] is the TCP connection that one store opens to another. It begins with a [`greeting`], and carries
-//! frames ([`frame`], [`checksum`], [`reader`]). [`send_queue`] sends requests on a link, and [`tokens`] finds their callers again; [`replies`]
+//! frames ([`frame`], [`checksum`], [`reader`]). [`send_queue`] sends requests on a link, and [`in_flight`] finds their callers again; [`reply_queue`]
 //! sends the responses. Both write through a [`link_writer`]. [`dial`] opens gRPC connections, for rare calls.
 //! Either kind goes through a [`relay`] while the direct way fails.
 //! [`listen`] opens ports, and says who has one that is taken ([`port_owner`]). Frontends tell [`audit`] who did what.
@@ -24,9 +24,9 @@ pub mod frame;
 pub mod greeting;
 pub mod reader;
 
-pub mod replies;
+mod in_flight;
+pub mod reply_queue;
 pub mod send_queue;
-mod tokens;
 
 mod link_writer;
 

@@ -9,7 +9,7 @@
 //! Both ends send something twice a second, and give up an end that is silent. So a store that hangs is noticed
 //! within [`SILENCE_MAX`], and sooner if the caller suspects it already.
 
-use super::checksum::{seal_greeting, FrameFormat};
+use super::checksum::{seal_greeting, FrameChecksumMode};
 use super::dial::{Dialer, CONNECT_TIME_MAX};
 use super::frame::{Frame, FRAME_BYTES, MAGIC, MAGIC_PROBE, MAGIC_RELAY};
 use super::greeting::StoreHandshake;
@@ -45,7 +45,7 @@ const WHY_BYTES_MAX: u32 = 64 << 10;
 
 /// The purpose of a connection that begins with a greeting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ConnectionKind {
     /// It carries frames.
     Link,
     /// It asks for a [relay](crate::relay) to this store.
@@ -93,7 +93,9 @@ pub(crate) async fn greet(
 }
 
 /// Reads what [`open`] sends, on a connection that [is a link](MaybeTlsStream::is_link).
-pub async fn read_greeting(stream: &mut MaybeTlsStream) -> io::Result<(StoreHandshake, Purpose)> {
+pub async fn read_greeting(
+    stream: &mut MaybeTlsStream,
+) -> io::Result<(StoreHandshake, ConnectionKind)> {
     let mut magic = [0; MAGIC.len()];
     stream.read_exact(&mut magic).await?;
     if !matches!(&magic, MAGIC | MAGIC_RELAY | MAGIC_PROBE) {
@@ -107,12 +109,12 @@ pub async fn read_greeting(stream: &mut MaybeTlsStream) -> io::Result<(StoreHand
         MAGIC_RELAY => {
             let target = stream.read_u64_le().await?;
             hello.extend(target.to_le_bytes());
-            Purpose::Tunnel(StoreId(target))
+            ConnectionKind::Tunnel(StoreId(target))
         }
-        MAGIC_PROBE => Purpose::Probe,
-        _ => Purpose::Link,
+        MAGIC_PROBE => ConnectionKind::Probe,
+        _ => ConnectionKind::Link,
     };
-    stream.format = FrameFormat::of_greeting(&hello)?;
+    stream.format = FrameChecksumMode::of_greeting(&hello)?;
     Ok((StoreHandshake::from_bytes(&greeting), purpose))
 }
 
@@ -127,7 +129,7 @@ pub async fn answer(stream: &mut MaybeTlsStream, refusal: Option<&str>) -> io::R
 }
 
 /// Reads the format in which the other end accepts the link, or why it refuses it.
-async fn read_answer(stream: &mut MaybeTlsStream) -> io::Result<Result<FrameFormat, String>> {
+async fn read_answer(stream: &mut MaybeTlsStream) -> io::Result<Result<FrameChecksumMode, String>> {
     let refused = stream.read_u8().await? != 0;
     let length = stream.read_u32_le().await?;
     if length > WHY_BYTES_MAX {
@@ -139,7 +141,7 @@ async fn read_answer(stream: &mut MaybeTlsStream) -> io::Result<Result<FrameForm
     Ok(if refused {
         Err(text)
     } else {
-        Ok(FrameFormat::of_answer(&text)?)
+        Ok(FrameChecksumMode::of_answer(&text)?)
     })
 }
 
@@ -175,7 +177,7 @@ pub async fn run(
     let _hang_up = HangUpGuard(link.stream.clone());
     let reads = Arc::new(AtomicU64::new(0));
     let sending = link.sending.clone();
-    entrance.add(Box::new(LinkPort {
+    entrance.add(Box::new(PolledLink {
         link,
         reader,
         take: Box::new(take),
@@ -229,7 +231,7 @@ impl Drop for HangUpGuard {
 }
 
 /// The receiving end of a link, for the thread that polls it.
-struct LinkPort {
+struct PolledLink {
     link: OpenLink,
     reader: FrameReader,
     take: Box<dyn FnMut(Frame) + Send>,
@@ -239,7 +241,7 @@ struct LinkPort {
     ended: Option<oneshot::Sender<io::Error>>,
 }
 
-impl LinkPort {
+impl PolledLink {
     fn receive(&mut self, scratch: &mut [u8]) -> io::Result<()> {
         match self.ready.read(&*self.link.stream, scratch)? {
             Some(0) if self.reader.is_cut_short() => {
@@ -259,7 +261,7 @@ impl LinkPort {
     }
 }
 
-impl PolledSocket for LinkPort {
+impl PolledSocket for PolledLink {
     fn socket(&self) -> BorrowedFd<'_> {
         self.link.stream.as_fd()
     }
@@ -319,7 +321,7 @@ mod tests {
             let (opened, (greeted, _stream)) =
                 tokio::join!(open(&dialer, &address, &greeting), answering);
             assert_eq!(greeted, greeting);
-            let expected = refusal.map_or(Ok(FrameFormat::Checked), |why| Err(why.into()));
+            let expected = refusal.map_or(Ok(FrameChecksumMode::Checked), |why| Err(why.into()));
             assert_eq!(opened.map(|it| it.format), expected);
         }
     }

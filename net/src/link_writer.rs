@@ -7,8 +7,8 @@
 //! Invariants: at most one thread writes at a time. Frames leave in the order in which they were taken.
 //! Nothing of one connection is written to its successor.
 
-use super::checksum::FrameFormat;
-use super::frame::FrameBuffers;
+use super::checksum::FrameChecksumMode;
+use super::frame::OutgoingFrame;
 use super::link::LinkSender;
 use crate::socket::Socket;
 use parking_lot::{Mutex, MutexGuard};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// A queue of the messages that frames are made of.
 pub trait FrameSource {
     /// The next frame, if there is anything to send.
-    fn take(&mut self) -> Option<FrameBuffers>;
+    fn take(&mut self) -> Option<OutgoingFrame>;
 }
 
 /// The sending end of a link, which any thread may write frames to.
@@ -39,7 +39,7 @@ pub struct FrameSenderState<S> {
     /// Somebody writes, and will look for more when it has.
     writing: bool,
     /// What the full socket has not taken yet.
-    rest: Option<FrameBuffers>,
+    rest: Option<OutgoingFrame>,
     /// How often the socket has become writable.
     writable: u64,
     /// The other side is to hear something.
@@ -67,10 +67,10 @@ impl<S: FrameSource> FrameSenderState<S> {
         self.link.is_some()
     }
 
-    fn next(&mut self) -> Option<FrameBuffers> {
+    fn next(&mut self) -> Option<OutgoingFrame> {
         let heartbeat = std::mem::take(&mut self.heartbeat);
         let next = self.source.take();
-        let mut next = next.or_else(|| heartbeat.then(FrameBuffers::heartbeat))?;
+        let mut next = next.or_else(|| heartbeat.then(OutgoingFrame::heartbeat))?;
         next.number = self.number;
         self.number = self.number.map(|number| number.wrapping_add(1));
         Some(next)
@@ -102,7 +102,7 @@ impl<S: FrameSource> FrameSender<S> {
         &'a self,
         mut state: MutexGuard<'a, FrameSenderState<S>>,
         link: &Socket,
-        mut parts: FrameBuffers,
+        mut parts: OutgoingFrame,
     ) {
         let session = state.session;
         loop {
@@ -132,7 +132,7 @@ impl<S: FrameSource> FrameSender<S> {
     }
 
     /// Begins to write to a new connection, which does not block; returns the session's number.
-    pub fn open(&self, link: Arc<Socket>, format: FrameFormat) -> u64 {
+    pub fn open(&self, link: Arc<Socket>, format: FrameChecksumMode) -> u64 {
         let mut state = self.state.lock();
         assert!(
             state.link.is_none(),
@@ -140,7 +140,7 @@ impl<S: FrameSource> FrameSender<S> {
         );
         state.session += 1;
         state.link = Some(link);
-        state.number = (format == FrameFormat::Checked).then_some(0);
+        state.number = (format == FrameChecksumMode::Checked).then_some(0);
         state.writing = false;
         state.rest = None;
         state.session
@@ -187,9 +187,9 @@ mod tests {
     struct Numbers(std::collections::VecDeque<Bytes>);
 
     impl FrameSource for Numbers {
-        fn take(&mut self) -> Option<FrameBuffers> {
+        fn take(&mut self) -> Option<OutgoingFrame> {
             let next = self.0.pop_front()?;
-            Some(FrameBuffers::new(Vec::new(), next, Bytes::new()))
+            Some(OutgoingFrame::new(Vec::new(), next, Bytes::new()))
         }
     }
 
@@ -203,7 +203,7 @@ mod tests {
             Arc::new(Socket::from(near)),
             FrameSender::<Numbers>::default(),
         );
-        let session = outlet.open(near.clone(), FrameFormat::Checked);
+        let session = outlet.open(near.clone(), FrameChecksumMode::Checked);
         let frame = Bytes::from(vec![3; 1 << 20]);
         for _ in 0..64 {
             let mut state = outlet.lock();

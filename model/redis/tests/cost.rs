@@ -3,8 +3,8 @@
 //! and after very many changes. `RANGEKV_ELEMENTS=n` and `RANGEKV_CHANGES=n` set the two large numbers.
 
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, Visitor};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::RedisModel;
 use std::cell::Cell;
@@ -98,7 +98,7 @@ impl Keyspace {
     fn run(&mut self, args: &[Bytes]) -> (Bytes, Cost) {
         self.seed += 1;
         self.view.cost.set(Cost::default());
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1_000_000,
             uncertainty_ms: 0,
             latest_ms: 1_000_000,
@@ -108,7 +108,7 @@ impl Keyspace {
             cluster: rangekv_proto::ClusterVersion::CURRENT,
             cache: None,
         };
-        let command = encode_command(Protocol::Resp2, Database::new(0), args);
+        let command = encode_command(RespVersion::Resp2, Database::new(0), args);
         let mut txn = Txn::new(&self.view);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);
         assert_ne!(reply[0], b'-', "{reply:?}");

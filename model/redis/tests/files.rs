@@ -1,11 +1,11 @@
 //! RDB files with values of many chunks. `tests/fuzz/rdb.rs` has damaged files, and `tests/transfer/` those of real servers.
 
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Txn};
+use rangekv_model::eval::{EvalContext, Txn};
 use rangekv_model_redis::import::{self, ReplicatedCommandKind};
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::rdb::file::{self, Entry, ExportSelection, RdbFileError};
-use rangekv_model_redis::rdb::Dialect;
+use rangekv_model_redis::rdb::file::{self, ExportSelection, RdbEntry, RdbFileError};
+use rangekv_model_redis::rdb::RdbDialect;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
@@ -21,10 +21,10 @@ fn words(line: &str) -> Vec<Bytes> {
 impl Records {
     fn evaluate(
         &mut self,
-        evaluation: impl FnOnce(&Context<'_>, &mut Txn<'_>) -> Result<(), String>,
+        evaluation: impl FnOnce(&EvalContext<'_>, &mut Txn<'_>) -> Result<(), String>,
     ) {
         self.1 += 1;
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1_000_000,
             uncertainty_ms: 0,
             latest_ms: 1,
@@ -52,7 +52,7 @@ impl Records {
     fn load(&mut self, mut bytes: &[u8]) -> BTreeMap<Bytes, usize> {
         let mut chunks = BTreeMap::new();
         let mut take = |entry| {
-            let Entry::Chunk(chunk) = entry else {
+            let RdbEntry::Chunk(chunk) = entry else {
                 panic!("there are only keys")
             };
             *chunks.entry(chunk.name.key.clone()).or_default() += 1;
@@ -63,7 +63,7 @@ impl Records {
         chunks
     }
 
-    fn write(&self, dialect: Dialect) -> Result<Vec<u8>, RdbFileError> {
+    fn write(&self, dialect: RdbDialect) -> Result<Vec<u8>, RdbFileError> {
         let (mut reader, writer) = std::io::pipe()?;
         #[allow(clippy::disallowed_methods)]
         let read = std::thread::spawn(move || {
@@ -114,7 +114,7 @@ fn large_values_of_each_type_come_in_chunks_and_stay_the_same() {
         records.run(line);
     }
     let (first, mut copy) = (
-        records.write(Dialect::Redis8_8).unwrap(),
+        records.write(RdbDialect::Redis8_8).unwrap(),
         Records::default(),
     );
     let chunks = copy.load(&first);
@@ -122,7 +122,7 @@ fn large_values_of_each_type_come_in_chunks_and_stay_the_same() {
         chunks.len() == 7 && chunks.values().all(|count| *count > 2),
         "{chunks:?}"
     );
-    assert!(copy.write(Dialect::Redis8_8).unwrap() == first);
+    assert!(copy.write(RdbDialect::Redis8_8).unwrap() == first);
 }
 
 #[test]
@@ -143,7 +143,8 @@ fn a_compressed_string_is_never_held_whole() {
     assert!(records.load(&bytes)[&b"k"[..]] >= 40);
     expected.run(&format!("SET k {}", "abc".repeat(1 + 88 * 40_000)));
     assert!(
-        records.write(Dialect::Redis6_2).unwrap() == expected.write(Dialect::Redis6_2).unwrap()
+        records.write(RdbDialect::Redis6_2).unwrap()
+            == expected.write(RdbDialect::Redis6_2).unwrap()
     );
 }
 
@@ -156,20 +157,22 @@ fn a_file_has_the_oldest_version_that_holds_its_data() {
             .map(|it| String::from_utf8_lossy(&it[..9]).into_owned())
     };
     records.run("XADD x 1-1 f v");
-    assert_eq!(header(&records, Dialect::Valkey9).unwrap(), "REDIS0009");
+    assert_eq!(header(&records, RdbDialect::Valkey9).unwrap(), "REDIS0009");
     records.run("XGROUP CREATE x g 0");
     records.run("XGROUP CREATECONSUMER x g c");
     for (dialect, expected) in [
-        (Dialect::Redis8_8, "REDIS0011"),
-        (Dialect::Redis7_0, "REDIS0010"),
-        (Dialect::Redis6_2, "REDIS0009"),
+        (RdbDialect::Redis8_8, "REDIS0011"),
+        (RdbDialect::Redis7_0, "REDIS0010"),
+        (RdbDialect::Redis6_2, "REDIS0009"),
     ] {
         assert_eq!(header(&records, dialect).unwrap(), expected);
     }
     records.run("HSETEX h PX 5 FIELDS 1 f v");
-    assert_eq!(header(&records, Dialect::Redis7_4).unwrap(), "REDIS0012");
-    assert_eq!(header(&records, Dialect::Valkey9).unwrap(), "VALKEY080");
-    let refusal = header(&records, Dialect::Redis7_2).unwrap_err().to_string();
+    assert_eq!(header(&records, RdbDialect::Redis7_4).unwrap(), "REDIS0012");
+    assert_eq!(header(&records, RdbDialect::Valkey9).unwrap(), "VALKEY080");
+    let refusal = header(&records, RdbDialect::Redis7_2)
+        .unwrap_err()
+        .to_string();
     assert!(
         refusal.starts_with("the key \"h\" of database 0 has fields with TTLs"),
         "{refusal}"
@@ -198,8 +201,8 @@ fn expiries_that_have_passed_remove_nothing() {
     expected.run("SET s ab");
     expected.run("HSET h f 2");
     assert_eq!(
-        records.write(Dialect::Redis6_2).unwrap(),
-        expected.write(Dialect::Redis6_2).unwrap()
+        records.write(RdbDialect::Redis6_2).unwrap(),
+        expected.write(RdbDialect::Redis6_2).unwrap()
     );
 }
 

@@ -52,9 +52,9 @@ pub fn upper(word: &[u8]) -> String {
 }
 
 /// The arguments that are left.
-pub struct Args<'a>(pub &'a [Bytes]);
+pub struct ArgParser<'a>(pub &'a [Bytes]);
 
-impl<'a> Args<'a> {
+impl<'a> ArgParser<'a> {
     pub(crate) fn next(&mut self) -> Option<&'a Bytes> {
         self.0.split_off_first()
     }

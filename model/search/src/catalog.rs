@@ -2,16 +2,16 @@
 //!
 //! The evaluation that makes a change also checks its user's rights, so a name can't come to mean another index in between.
 
-use crate::args::{quoted, unknown, Args, Result};
+use crate::args::{quoted, unknown, ArgParser, Result};
 use crate::guard;
-use crate::schema::{authorize, DocumentAccess, Options, Schema};
+use crate::schema::{authorize, DocumentAccess, FtCreateOptions, Schema};
 use crate::skip_initial_scan;
 use crate::wire::{Catalog, Entry, Request, Response};
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::eval::{Context, Txn, View};
+use rangekv_model::eval::{EvalContext, Txn, View};
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_model_redis::table::action::{NodeCommand, RouterAction, SearchCommand};
+use rangekv_model_redis::table::action::{CrossNodeCommand, RouterAction, SearchCommand};
 use rangekv_model_redis::table::spec;
 
 /// Each search reads the record.
@@ -28,7 +28,7 @@ pub(crate) fn name_of(args: &[Bytes]) -> Result<SearchCommand> {
     let spec = args.first().and_then(|name| spec::lookup(name));
     let spec = spec.filter(|spec| spec.accepts(args.len()));
     match spec.map(|spec| spec.action) {
-        Some(RouterAction::Node(NodeCommand::Search(name))) => Ok(name),
+        Some(RouterAction::Node(CrossNodeCommand::Search(name))) => Ok(name),
         _ => Err("ERR a range was sent a search that it does not know".into()),
     }
 }
@@ -62,11 +62,11 @@ impl Catalog {
     }
 
     /// Carries the request's command out. Answers the entry that it has made or altered, or the mark that it has reserved.
-    pub fn change(&mut self, context: &Context<'_>, request: &Request) -> Result<Response> {
+    pub fn change(&mut self, context: &EvalContext<'_>, request: &Request) -> Result<Response> {
         let (args, rights) = (&request.args, request.rights()?);
         let command = name_of(args)?;
         let name = args.get(1).ok_or("ERR a name is missing")?;
-        let mut rest = Args(&args[2..]);
+        let mut rest = ArgParser(&args[2..]);
         let check =
             |definition: &[Bytes]| authorize(rights.as_ref(), definition, DocumentAccess::Read);
         // The index that the command changes, or the alias's old target.
@@ -77,7 +77,7 @@ impl Catalog {
             }
         }
         let skips_initial_scan = match command {
-            SearchCommand::Create => Options::parse(rest.0)?.skips_initial_scan,
+            SearchCommand::Create => FtCreateOptions::parse(rest.0)?.skips_initial_scan,
             _ => command == SearchCommand::Alter && rest.take("SKIPINITIALSCAN"),
         };
         let mut response = Response::default();

@@ -3,10 +3,10 @@
 use crate::aggregate::expression::KEY;
 use crate::args::{float, quoted, Result};
 use crate::guard;
-use crate::schema::{Field, FieldKind, Schema};
-use crate::source::{SourceDocument, SourceValue, ValueForm};
-use crate::text::{self, PackedWords, GAP};
-use crate::value::{ResultValue, Row};
+use crate::schema::{FieldKind, Schema, SchemaField};
+use crate::source_document::{JsonMatchFormat, SourceDocument, SourceValue};
+use crate::tokenizer::{self, PackedWords, GAP};
+use crate::value::{ResultRow, ResultValue};
 use bytes::Bytes;
 use rangekv_model::memory;
 use rangekv_model_redis::layout::keys;
@@ -92,25 +92,25 @@ impl Document {
         if let Some((_, filter)) = &schema.filter {
             let value = |name: &Bytes| match &name[..] {
                 KEY => Some(ResultValue::Text(user_key(&source.key))),
-                _ => source.value(&schema.locate(name).ok()?, ValueForm::Typed),
+                _ => source.value(&schema.locate(name).ok()?, JsonMatchFormat::Typed),
             };
             let names = BTreeSet::from_iter(filter.names()).into_iter();
             let cells = names.filter_map(|name| Some((name.clone(), value(name)?)));
-            let row = Row(cells.collect());
+            let row = ResultRow(cells.collect());
             filter.evaluate(&row).ok().filter(ResultValue::is_true)?;
         }
-        let values = |field: &Field| {
+        let values = |field: &SchemaField| {
             FieldValues::new(schema, field, source.find(&field.location))
                 .map_err(|why| format!("field {}: {why}", quoted(&field.name)))
         };
         let fields: Result<Vec<FieldValues>> = schema.fields.iter().map(values).collect();
-        let length = |(field, values): (&Field, &FieldValues)| match field.kind {
+        let length = |(field, values): (&SchemaField, &FieldValues)| match field.kind {
             FieldKind::Text { weight } => weight * values.words.iter().count() as f64,
             _ => 0.0,
         };
         if let Ok(all) = &fields {
             let location = schema.score_field.as_ref();
-            let score = location.and_then(|it| source.value(it, ValueForm::Typed)?.number());
+            let score = location.and_then(|it| source.value(it, JsonMatchFormat::Typed)?.number());
             header.score = score.unwrap_or(schema.score) as f32;
             header.length =
                 f32::MAX.min(schema.fields.iter().zip(all).map(length).sum::<f64>() as f32);
@@ -152,7 +152,7 @@ fn wrong_type(value: &Json) -> String {
 }
 
 impl FieldValues {
-    fn new(schema: &Schema, field: &Field, found: SourceValue<'_>) -> Result<FieldValues> {
+    fn new(schema: &Schema, field: &SchemaField, found: SourceValue<'_>) -> Result<FieldValues> {
         let matches = match (found, &field.kind) {
             (SourceValue::Field(None), _) => return Ok(FieldValues::default()),
             (SourceValue::Field(Some(blob)), FieldKind::Vector(vector)) => {
@@ -194,7 +194,7 @@ impl FieldValues {
     }
 
     /// `texts` is not empty.
-    fn of_texts(schema: &Schema, field: &Field, texts: &[&[u8]]) -> Result<FieldValues> {
+    fn of_texts(schema: &Schema, field: &SchemaField, texts: &[&[u8]]) -> Result<FieldValues> {
         let bytes: usize = texts.iter().map(|it| 2 + it.len()).sum();
         guard::read(bytes);
         // The words in a buffer that doubles, and the first value.
@@ -218,14 +218,14 @@ impl FieldValues {
                 with_column(if field.has("CASESENSITIVE") {
                     tags.collect()
                 } else {
-                    tags.map(text::lower).collect()
+                    tags.map(tokenizer::lower).collect()
                 })
             }
             FieldKind::Text { .. } => {
                 let words = texts.iter().flat_map(|text| {
                     let empty = (takes_empty && text.is_empty()).then(Cow::default);
-                    let words =
-                        text::words(text).filter(|word| !schema.stop_words.contains(&word[..]));
+                    let words = tokenizer::words(text)
+                        .filter(|word| !schema.stop_words.contains(&word[..]));
                     let gap = std::iter::once(Cow::Borrowed(GAP));
                     gap.chain(empty).chain(words)
                 });
@@ -241,7 +241,7 @@ impl FieldValues {
         })
     }
 
-    fn of_numbers(field: &Field, numbers: &[f64]) -> FieldValues {
+    fn of_numbers(field: &SchemaField, numbers: &[f64]) -> FieldValues {
         guard::allocate(3 * size_of_val(numbers));
         let is_sorted = matches!(field.kind, FieldKind::Numeric);
         let sorted = numbers.iter().filter(|_| is_sorted);
@@ -267,7 +267,7 @@ pub(crate) fn numbers(column: &[u8]) -> impl Iterator<Item = f64> + '_ {
 }
 
 /// The first value of a [column](FieldValues::column); `None` if only the record has it.
-pub(crate) fn first_value(field: &Field, column: &[u8]) -> Option<ResultValue> {
+pub(crate) fn first_value(field: &SchemaField, column: &[u8]) -> Option<ResultValue> {
     match (column, &field.kind) {
         ([], _) => Some(ResultValue::Null),
         (_, FieldKind::Numeric) => numbers(column).next().map(ResultValue::Number),

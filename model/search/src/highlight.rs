@@ -4,13 +4,13 @@
 //!
 //! Invariant: a text is cut only beside ASCII separators, so valid UTF-8 stays valid.
 
-use crate::args::{unsupported, Args, Result};
+use crate::args::{unsupported, ArgParser, Result};
 use crate::guard::{allocate, look_up, read, spend};
-use crate::plan::{not_loaded, Column, QueryPlan};
+use crate::plan::{not_loaded, QueryPlan, ResultColumn};
 use crate::query::{Query, QueryNode, Term};
 use crate::schema::{FieldKind, Schema};
-use crate::source::ValueForm;
-use crate::text::{is_in_word, normalized, word_bytes, Language, StopWords};
+use crate::source_document::JsonMatchFormat;
+use crate::tokenizer::{is_in_word, normalized, word_bytes, Language, StopWords};
 use crate::wire::Hit;
 use bytes::Bytes;
 use rangekv_model::memory::make;
@@ -30,31 +30,31 @@ const STEM_STEPS: u64 = 4;
 #[derive(Default)]
 pub(crate) struct HighlightOptions {
     tags: BTreeMap<Option<Bytes>, [Bytes; 2]>,
-    summaries: BTreeMap<Option<Bytes>, Summary>,
+    summaries: BTreeMap<Option<Bytes>, SummarizeOptions>,
 }
 
 pub(crate) struct Highlighter {
     /// By the name under which a text is returned.
-    styles: BTreeMap<Bytes, Style>,
+    styles: BTreeMap<Bytes, HighlightStyle>,
     language: Language,
     stop_words: StopWords,
 }
 
-struct Style {
+struct HighlightStyle {
     field: usize,
     is_stemmed: bool,
     tags: Option<[Bytes; 2]>,
-    summary: Option<Summary>,
+    summary: Option<SummarizeOptions>,
 }
 
 #[derive(Clone)]
-struct Summary {
+struct SummarizeOptions {
     fragments: usize,
     words: usize,
     separator: Bytes,
 }
 
-struct Match {
+struct MatchedWord {
     bytes: Range<usize>,
     /// Among the words of the text, without stop words.
     position: usize,
@@ -66,7 +66,7 @@ type TermMatchCache = BTreeMap<(usize, Vec<u8>), Option<usize>>;
 
 impl HighlightOptions {
     /// `HIGHLIGHT [FIELDS count field …] [TAGS open close]`.
-    pub fn highlight(&mut self, args: &mut Args<'_>) -> Result<()> {
+    pub fn highlight(&mut self, args: &mut ArgParser<'_>) -> Result<()> {
         let names = field_names(args)?;
         let mut tags = ["<b>", "</b>"].map(Bytes::from);
         while args.take("TAGS") {
@@ -78,9 +78,9 @@ impl HighlightOptions {
     }
 
     /// `SUMMARIZE [FIELDS count field …] [FRAGS count] [LEN words] [SEPARATOR text]`.
-    pub fn summarize(&mut self, args: &mut Args<'_>) -> Result<()> {
+    pub fn summarize(&mut self, args: &mut ArgParser<'_>) -> Result<()> {
         let names = field_names(args)?;
-        let mut summary = Summary {
+        let mut summary = SummarizeOptions {
             fragments: 3,
             words: 20,
             separator: "... ".into(),
@@ -110,7 +110,7 @@ impl HighlightOptions {
         if self.tags.is_empty() && self.summaries.is_empty() {
             return Ok(None);
         }
-        if schema.is_json && (plan.loads_all || matches!(plan.form, ValueForm::AllMatches)) {
+        if schema.is_json && (plan.loads_all || matches!(plan.form, JsonMatchFormat::AllMatches)) {
             return Err(unsupported(
                 "HIGHLIGHT or SUMMARIZE of JSON without RETURN, or in dialects 3 and 4,",
             ));
@@ -120,11 +120,11 @@ impl HighlightOptions {
         let mut returned = BTreeMap::from_iter(stored.map(|it| (it, it)));
         for (name, column) in &plan.columns {
             match column {
-                Column::Stored(location) => returned.insert(name, &location.text),
+                ResultColumn::Stored(location) => returned.insert(name, &location.text),
                 _ => returned.remove(name),
             };
         }
-        make(2 * returned.len() * size_of::<(Bytes, Style)>());
+        make(2 * returned.len() * size_of::<(Bytes, HighlightStyle)>());
         for name in self.tags.keys().chain(self.summaries.keys()).flatten() {
             if !returned.contains_key(name) && schema.find(name).is_none() {
                 return Err(not_loaded(name));
@@ -138,7 +138,7 @@ impl HighlightOptions {
             })?;
             let names = [Some(shown), Some(&field.name), Some(location), None];
             let names = names.map(|it| it.cloned());
-            let style = Style {
+            let style = HighlightStyle {
                 field: number,
                 is_stemmed: !field.has("NOSTEM"),
                 tags: names.iter().find_map(|it| self.tags.get(it)).cloned(),
@@ -154,12 +154,12 @@ impl HighlightOptions {
     }
 }
 
-fn field_names(args: &mut Args<'_>) -> Result<Vec<Option<Bytes>>> {
+fn field_names(args: &mut ArgParser<'_>) -> Result<Vec<Option<Bytes>>> {
     let names = args.take("FIELDS").then(|| args.list("FIELDS"));
     Ok(match names.transpose()? {
         None | Some([]) => vec![None],
         Some(names) => {
-            make(2 * names.len() * size_of::<(Bytes, Style)>());
+            make(2 * names.len() * size_of::<(Bytes, HighlightStyle)>());
             names.iter().cloned().map(Some).collect()
         }
     })
@@ -201,10 +201,10 @@ impl Highlighter {
     fn matches(
         &self,
         text: &[u8],
-        style: &Style,
+        style: &HighlightStyle,
         terms: &[&Term],
         cache: &mut TermMatchCache,
-    ) -> Vec<Match> {
+    ) -> Vec<MatchedWord> {
         read(text.len());
         // For the copies of its words.
         make(2 * text.len());
@@ -231,8 +231,8 @@ impl Highlighter {
             });
             if let Some(term) = *term {
                 // Also for its fragment.
-                make(3 * size_of::<Match>());
-                found.push(Match {
+                make(3 * size_of::<MatchedWord>());
+                found.push(MatchedWord {
                     bytes,
                     position,
                     term,
@@ -243,8 +243,8 @@ impl Highlighter {
     }
 }
 
-impl Style {
-    fn render(&self, text: &[u8], matches: &[Match]) -> Vec<u8> {
+impl HighlightStyle {
+    fn render(&self, text: &[u8], matches: &[MatchedWord]) -> Vec<u8> {
         match &self.summary {
             Some(summary) if !matches.is_empty() => self.summarized(summary, text, matches),
             // Without a match Redis answers the beginning, or with `HIGHLIGHT` the whole text.
@@ -260,7 +260,12 @@ impl Style {
     }
 
     /// The fragments with the most distinct terms, in the order of the text.
-    fn summarized(&self, summary: &Summary, text: &[u8], matches: &[Match]) -> Vec<u8> {
+    fn summarized(
+        &self,
+        summary: &SummarizeOptions,
+        text: &[u8],
+        matches: &[MatchedWord],
+    ) -> Vec<u8> {
         let fragments = matches.chunk_by(|a, b| b.position - a.position <= DISTANCE_MAX);
         let mut fragments = Vec::from_iter(fragments);
         fragments.sort_by_cached_key(|fragment| {
@@ -292,10 +297,10 @@ impl Style {
     }
 
     /// A span of the text, with tags around the matches, which all lie in it.
-    fn marked(&self, text: &[u8], span: Range<usize>, matches: &[Match]) -> Vec<u8> {
+    fn marked(&self, text: &[u8], span: Range<usize>, matches: &[MatchedWord]) -> Vec<u8> {
         let (mut out, mut at) = (Vec::new(), span.start);
         if let Some([open, close]) = &self.tags {
-            for Match { bytes, .. } in matches {
+            for MatchedWord { bytes, .. } in matches {
                 append(&mut out, &text[at..bytes.start]);
                 append(&mut out, open);
                 append(&mut out, &text[bytes.clone()]);

@@ -5,14 +5,14 @@ use crate::document::{first_value, user_key};
 use crate::guard;
 use crate::index::bitset::Bitset;
 use crate::index::contents::LiveSegment;
-use crate::index::corpus::Corpus;
-use crate::plan::{Column, QueryPlan};
-use crate::query::evaluate::{Evaluator, PreparedQuery};
+use crate::index::corpus::RangeCorpus;
+use crate::plan::{QueryPlan, ResultColumn};
+use crate::query::evaluate::{PreparedQuery, SegmentEvaluator};
 use crate::schema::Schema;
-use crate::source::{SourceDocument, ValueForm};
-use crate::text::lower;
+use crate::source_document::{JsonMatchFormat, SourceDocument};
+use crate::tokenizer::lower;
 use crate::top_k::{RankedItem, SortDirection, TopK};
-use crate::value::{ResultValue, Row};
+use crate::value::{ResultRow, ResultValue};
 use crate::wire::{Cell, Hit, Response, Statistics};
 use bytes::Bytes;
 use prost::Message;
@@ -28,12 +28,12 @@ pub(crate) struct RangeSearch<'a> {
     schema: &'a Schema,
     prepared: PreparedQuery<'a>,
     /// That of the plan.
-    selection: (Option<Column>, SortDirection, usize),
+    selection: (Option<ResultColumn>, SortDirection, usize),
     is_scored: bool,
 }
 
 /// All that a hit needs from its segment, which may be gone by then.
-struct Match {
+struct MatchedDocument {
     /// 0 is the evaluation's own range.
     corpus: usize,
     score: f64,
@@ -53,7 +53,7 @@ impl<'a> RangeSearch<'a> {
     }
 
     /// The statistics for scores and for `FT.INFO`.
-    pub fn count(&self, corpus: &Corpus<'_>) -> Result<Statistics> {
+    pub fn count(&self, corpus: &RangeCorpus<'_>) -> Result<Statistics> {
         let mut counts = Statistics {
             with_term: vec![0; self.plan.query.terms.len()],
             ..corpus.usage()
@@ -69,7 +69,7 @@ impl<'a> RangeSearch<'a> {
             counts.failures += failures as u64;
             counts.documents += (documents.count - failures) as u64;
             counts.length += documents.length;
-            let evaluator = Evaluator::new(&self.prepared, documents);
+            let evaluator = SegmentEvaluator::new(&self.prepared, documents);
             for (term, sum) in counts.with_term.iter_mut().enumerate() {
                 *sum += evaluator.document_frequency(term) as u64;
             }
@@ -80,8 +80,8 @@ impl<'a> RangeSearch<'a> {
     /// The first hits of its `own` range and the `others` together. It reads the content of these hits only.
     pub fn hits<'c>(
         &self,
-        own: &Corpus<'c>,
-        others: impl Iterator<Item = (u32, Corpus<'c>)>,
+        own: &RangeCorpus<'c>,
+        others: impl Iterator<Item = (u32, RangeCorpus<'c>)>,
     ) -> Result<Response> {
         let (_, direction, count) = self.selection;
         let (mut top, is_paged) = (TopK::new(count, direction), self.plan.is_paged());
@@ -134,9 +134,9 @@ impl<'a> RangeSearch<'a> {
     /// Offers the matches in one segment to `top`, and returns their count. Adds the segment to `statistics`.
     fn select(
         &self,
-        (number, corpus): (usize, &Corpus<'_>),
+        (number, corpus): (usize, &RangeCorpus<'_>),
         documents: &LiveSegment,
-        top: &mut TopK<Match>,
+        top: &mut TopK<MatchedDocument>,
         statistics: Option<&mut Statistics>,
     ) -> usize {
         let (query, (ranked, _, count)) = (&self.plan.query, &self.selection);
@@ -156,7 +156,7 @@ impl<'a> RangeSearch<'a> {
             }
             within = within.and(&named);
         }
-        let evaluator = Evaluator::new(&self.prepared, documents);
+        let evaluator = SegmentEvaluator::new(&self.prepared, documents);
         let (found, score_of) =
             evaluator.run(&within, self.is_scored, with_term.unwrap_or_default());
         let found = corpus.neighbours(segment, query, &found).unwrap_or(found);
@@ -173,8 +173,8 @@ impl<'a> RangeSearch<'a> {
             let score = score_of(id);
             let rank = match ranked {
                 // Nearly all documents are left out here, so they take no step more than needed.
-                Some(Column::Score) if score < numbers.0 || score > numbers.1 => continue,
-                Some(Column::Score) => ResultValue::Number(score),
+                Some(ResultColumn::Score) if score < numbers.0 || score > numbers.1 => continue,
+                Some(ResultColumn::Score) => ResultValue::Number(score),
                 Some(column) => self
                     .indexed(column, (evaluator, id), score)
                     .or_else(|| {
@@ -191,8 +191,8 @@ impl<'a> RangeSearch<'a> {
             let indexed = |column| self.indexed(column, (evaluator, id), score);
             let values = Vec::from_iter(self.columns().map(indexed));
             let bytes = key.len() + size_of_val(&values[..]);
-            guard::allocate(2 * size_of::<RankedItem<Match>>() + bytes);
-            top.offer(rank, &Bytes::copy_from_slice(key), || Match {
+            guard::allocate(2 * size_of::<RankedItem<MatchedDocument>>() + bytes);
+            top.offer(rank, &Bytes::copy_from_slice(key), || MatchedDocument {
                 corpus: number,
                 score,
                 values,
@@ -203,12 +203,16 @@ impl<'a> RangeSearch<'a> {
     }
 
     /// That of `SORTBY`, and then those that a hit shows.
-    fn columns(&self) -> impl Iterator<Item = &Column> {
+    fn columns(&self) -> impl Iterator<Item = &ResultColumn> {
         let shown = self.plan.columns.iter().map(|it| &it.1);
         self.plan.sort.iter().map(|it| &it.0).chain(shown)
     }
 
-    fn hit(&self, corpus: &Corpus<'_>, RankedItem { rank, key, item }: RankedItem<Match>) -> Hit {
+    fn hit(
+        &self,
+        corpus: &RangeCorpus<'_>,
+        RankedItem { rank, key, item }: RankedItem<MatchedDocument>,
+    ) -> Hit {
         let (plan, source) = (self.plan, LazyCell::new(|| corpus.source(&key)));
         let columns = self.columns().zip(item.values);
         let mut values = columns.map(|(column, indexed)| match indexed {
@@ -219,7 +223,7 @@ impl<'a> RangeSearch<'a> {
         let sort = plan.sort.as_ref().and_then(|_| values.next()?);
         let cells = plan.columns.iter().zip(values);
         let cells = cells.filter_map(|((name, _), value)| Some((name.clone(), value?)));
-        let mut row = Row(cells.collect());
+        let mut row = ResultRow(cells.collect());
         if let Some(source) = plan.loads_all.then(|| source.as_ref()).flatten() {
             source.add_all(&mut row, plan.form);
         }
@@ -236,40 +240,40 @@ impl<'a> RangeSearch<'a> {
     /// A value from the segment: null if the document lacks it, and `None` if only the record has it.
     fn indexed(
         &self,
-        column: &Column,
-        (evaluator, id): (Evaluator<'_>, u32),
+        column: &ResultColumn,
+        (evaluator, id): (SegmentEvaluator<'_>, u32),
         score: f64,
     ) -> Option<ResultValue> {
         let segment = evaluator.segment;
         let first = |at: usize| first_value(&self.schema.fields[at], segment.column(at, id));
         match column {
-            Column::Key => {
+            ResultColumn::Key => {
                 let key = segment.key(id);
                 guard::allocate(key.len());
                 Some(ResultValue::Text(user_key(key)))
             }
-            Column::Score => Some(ResultValue::Number(score)),
-            Column::Distance(probe) => {
+            ResultColumn::Score => Some(ResultValue::Number(score)),
+            ResultColumn::Distance(probe) => {
                 let distance = evaluator.distance(*probe, id);
                 Some(distance.map_or(ResultValue::Null, ResultValue::Number))
             }
-            Column::Field(field) => first(*field),
-            Column::Folded(field) => first(*field).map(folded),
-            Column::Stored(_) => None,
+            ResultColumn::Field(field) => first(*field),
+            ResultColumn::Folded(field) => first(*field).map(folded),
+            ResultColumn::Stored(_) => None,
         }
     }
 
     /// A value from the record; `None` if that lacks it.
-    fn stored(&self, column: &Column, source: &SourceDocument<'_>) -> Option<ResultValue> {
+    fn stored(&self, column: &ResultColumn, source: &SourceDocument<'_>) -> Option<ResultValue> {
         let first = |field: usize| {
-            let value = source.value(&self.schema.fields[field].location, ValueForm::Text);
+            let value = source.value(&self.schema.fields[field].location, JsonMatchFormat::Text);
             value.filter(|it| *it != ResultValue::Null)
         };
         match column {
-            Column::Stored(location) => source.value(location, self.plan.form),
-            Column::Field(field) => first(*field),
-            Column::Folded(field) => first(*field).map(folded),
-            Column::Key | Column::Score | Column::Distance(_) => None,
+            ResultColumn::Stored(location) => source.value(location, self.plan.form),
+            ResultColumn::Field(field) => first(*field),
+            ResultColumn::Folded(field) => first(*field).map(folded),
+            ResultColumn::Key | ResultColumn::Score | ResultColumn::Distance(_) => None,
         }
     }
 }

@@ -1,12 +1,12 @@
 //! The reply to `FT.INFO`. It has Redis's order, because node-redis 4 reads it by position.
 
 use crate::args::Result;
-use crate::schema::{Field, FieldKind, Schema};
-use crate::text::default_stop_words;
+use crate::schema::{FieldKind, Schema, SchemaField};
+use crate::tokenizer::default_stop_words;
 use crate::vector::METRICS;
 use crate::wire::{Entry, Statistics};
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::reply::ReplyWriter;
 
 /// Redis's metrics about structures that RangeKV does not have. Each is a null.
@@ -47,7 +47,7 @@ fn texts(all: &[impl AsRef<[u8]>]) -> InfoValue {
 }
 
 impl InfoValue {
-    fn write(&self, protocol: Protocol, reply: &mut ReplyWriter) {
+    fn write(&self, protocol: RespVersion, reply: &mut ReplyWriter) {
         let write_pairs = |pairs: &[(&str, InfoValue)], reply: &mut ReplyWriter| {
             for (name, it) in pairs {
                 it.write(protocol, reply.simple(name));
@@ -64,7 +64,7 @@ impl InfoValue {
             }
             Map(pairs) => write_pairs(pairs, reply.map(pairs.len())),
             InfoValue::Flagged(pairs, flags) => {
-                if protocol == Protocol::Resp2 {
+                if protocol == RespVersion::Resp2 {
                     write_pairs(pairs, reply.array(2 * pairs.len() + flags.len()));
                 } else {
                     write_pairs(pairs, reply.map(pairs.len() + 1));
@@ -76,7 +76,7 @@ impl InfoValue {
     }
 }
 
-fn attribute(field: &Field) -> InfoValue {
+fn attribute(field: &SchemaField) -> InfoValue {
     let mut pairs = vec![
         ("identifier", text(&field.location.text)),
         ("attribute", text(&field.name)),
@@ -103,7 +103,7 @@ fn attribute(field: &Field) -> InfoValue {
 
 /// The reply to `FT.INFO`. `statistics` are those of all ranges.
 pub fn info(
-    protocol: Protocol,
+    protocol: RespVersion,
     entry: &Entry,
     statistics: &Statistics,
     cursors: CursorCounts,

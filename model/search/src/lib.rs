@@ -2,7 +2,7 @@
 //!
 //! - The definitions of a database's indexes are one replicated record (`catalog.rs`).
 //! - The coordinator (the crate `router/search`) reads a definition, sends it with the query to all ranges, and merges their answers.
-//! - A range's leader answers (`range.rs`) from a *shard*: its part of the index, which it derives from its records and keeps in memory
+//! - A range's leader answers (`range_evaluator.rs`) from a *shard*: its part of the index, which it derives from its records and keeps in memory
 //!   (`index/`). Without a shard it reads all its keys.
 //!
 //! Invariants:
@@ -21,21 +21,21 @@ mod index;
 mod info;
 pub mod plan;
 mod query;
-mod range;
+mod range_evaluator;
 pub mod replies;
 pub mod schema;
 mod skip_initial_scan;
-mod source;
-mod text;
+mod source_document;
+mod tokenizer;
 mod top_k;
 mod value;
 mod vector;
 pub mod wire;
 
-pub use aggregate::pipeline::Pipeline;
+pub use aggregate::pipeline::AggregatePipeline;
 pub use catalog::no_index;
 pub use document::user_key;
-pub use index::Indexes;
-pub use range::SearchModel;
-pub use top_k::FirstHits;
-pub use value::Row;
+pub use index::StoreIndexes;
+pub use range_evaluator::SearchModel;
+pub use top_k::TopHitsMerger;
+pub use value::ResultRow;

@@ -2,14 +2,14 @@
 
 use crate::aggregate::expression::KEY;
 use crate::aggregate::AggregateStep;
-use crate::args::{quoted, unknown, unsupported, upper, Args, Result};
+use crate::args::{quoted, unknown, unsupported, upper, ArgParser, Result};
 use crate::guard::{self, TIME_MAX_MS};
 use crate::highlight::{HighlightOptions, Highlighter};
 use crate::query::score::Scorer;
-use crate::query::{self, Options, Query, QueryNode};
+use crate::query::{self, Query, QueryNode, QueryParseOptions};
 use crate::schema::{FieldLocation, Schema};
-use crate::source::ValueForm;
-use crate::text::Language;
+use crate::source_document::JsonMatchFormat;
+use crate::tokenizer::Language;
 use crate::top_k::SortDirection;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -34,22 +34,22 @@ pub struct QueryPlan {
     /// `TIMEOUT`, for the whole command.
     pub time_max_ms: u64,
     /// What a hit has, under which names.
-    pub(crate) columns: Vec<(Bytes, Column)>,
+    pub(crate) columns: Vec<(Bytes, ResultColumn)>,
     /// A hit also has all fields of its hash, or its whole JSON document.
     pub(crate) loads_all: bool,
-    /// Of the [stored](Column::Stored) columns.
-    pub(crate) form: ValueForm,
+    /// Of the [stored](ResultColumn::Stored) columns.
+    pub(crate) form: JsonMatchFormat,
     /// `SORTBY` of a search, and whether it descends.
-    pub(crate) sort: Option<(Column, bool)>,
+    pub(crate) sort: Option<(ResultColumn, bool)>,
     /// What the coordinator makes of the hits.
     pub output: QueryOutput,
     pub(crate) highlighter: Option<Highlighter>,
     /// See [`push_limit_down`](Self::push_limit_down).
-    limit: Option<(Option<(Column, bool)>, usize)>,
+    limit: Option<(Option<(ResultColumn, bool)>, usize)>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Column {
+pub(crate) enum ResultColumn {
     Key,
     Score,
     /// To a probe of the query.
@@ -98,7 +98,7 @@ pub struct CursorOptions {
 
 /// The options of both commands.
 struct CommonQueryOptions<'a> {
-    query: Options<'a>,
+    query: QueryParseOptions<'a>,
     scorer: Scorer,
     time_max_ms: u64,
 }
@@ -106,16 +106,16 @@ struct CommonQueryOptions<'a> {
 impl<'a> CommonQueryOptions<'a> {
     fn new() -> Self {
         CommonQueryOptions {
-            query: Options {
+            query: QueryParseOptions {
                 dialect: 1,
-                ..Options::default()
+                ..QueryParseOptions::default()
             },
             scorer: Scorer::default(),
             time_max_ms: TIME_MAX_MS,
         }
     }
 
-    fn take(&mut self, typed: &Bytes, args: &mut Args<'a>) -> Result<()> {
+    fn take(&mut self, typed: &Bytes, args: &mut ArgParser<'a>) -> Result<()> {
         match &upper(typed)[..] {
             "VERBATIM" => self.query.is_verbatim = true,
             "NOSTOPWORDS" => self.query.keeps_stop_words = true,
@@ -161,7 +161,7 @@ impl<'a> CommonQueryOptions<'a> {
         text: &[u8],
         schema: &Schema,
         output: QueryOutput,
-        form: ValueForm,
+        form: JsonMatchFormat,
     ) -> Result<QueryPlan> {
         rangekv_model::meter::end_by(guard::deadline_ns(self.time_max_ms));
         Ok(QueryPlan {
@@ -172,7 +172,7 @@ impl<'a> CommonQueryOptions<'a> {
             columns: Vec::new(),
             loads_all: false,
             form: if schema.is_json && self.query.dialect >= 3 {
-                ValueForm::AllMatches
+                JsonMatchFormat::AllMatches
             } else {
                 form
             },
@@ -191,7 +191,7 @@ pub(crate) fn property(typed: &Bytes) -> Bytes {
 
 /// The names of `RETURN` or `LOAD`, each with the name that it gets.
 fn renamed(list: &[Bytes], of: &str) -> Result<Vec<(Bytes, Bytes)>> {
-    let (mut list, mut all) = (Args(list), Vec::new());
+    let (mut list, mut all) = (ArgParser(list), Vec::new());
     while let Some(name) = list.next().map(property) {
         let alias = list.take("AS").then(|| list.value(of)).transpose()?;
         all.push((name.clone(), alias.cloned().unwrap_or(name)));
@@ -200,14 +200,14 @@ fn renamed(list: &[Bytes], of: &str) -> Result<Vec<(Bytes, Bytes)>> {
 }
 
 /// The column by which a field is sorted and grouped. As in Redis, that of a `SORTABLE` field of a hash is in lower case.
-fn sortable(schema: &Schema, name: &[u8]) -> Option<Column> {
+fn sortable(schema: &Schema, name: &[u8]) -> Option<ResultColumn> {
     let number = schema.find(name)?;
     let has = |flag| schema.fields[number].has(flag);
     let is_folded = has("SORTABLE") && !schema.is_json && !has("UNF") && !has("CASESENSITIVE");
     Some(if is_folded {
-        Column::Folded(number)
+        ResultColumn::Folded(number)
     } else {
-        Column::Field(number)
+        ResultColumn::Field(number)
     })
 }
 
@@ -218,14 +218,15 @@ pub(crate) fn not_loaded(name: &[u8]) -> String {
 impl QueryPlan {
     /// The coordinator's plan of the command in `args`, for the index with this `definition`.
     pub fn for_coordinator(args: &[Bytes], definition: &[Bytes]) -> Result<QueryPlan> {
-        let mut plan = crate::range::plan(args, &Schema::parse(definition)?)?;
+        let mut plan = crate::range_evaluator::plan(args, &Schema::parse(definition)?)?;
         plan.push_limit_down();
         Ok(plan)
     }
 
     /// `args` begin with the query.
     pub(crate) fn search(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
-        let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), CommonQueryOptions::new());
+        let (text, mut args, mut shared) =
+            (&args[0], ArgParser(&args[1..]), CommonQueryOptions::new());
         let mut listing = HitListOptions {
             count: 10,
             has_content: true,
@@ -274,8 +275,12 @@ impl QueryPlan {
         }
         listing.has_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
         let has_content = listing.has_content;
-        let mut plan =
-            shared.into_plan(text, schema, QueryOutput::Hits(listing), ValueForm::Text)?;
+        let mut plan = shared.into_plan(
+            text,
+            schema,
+            QueryOutput::Hits(listing),
+            JsonMatchFormat::Text,
+        )?;
         plan.keys = keys;
         if !filters.is_empty() {
             filters.push(plan.query.root);
@@ -292,7 +297,7 @@ impl QueryPlan {
                 names.map(|name| (name.clone(), name)).collect()
             };
             for (name, shown) in returned.unwrap_or_else(implied) {
-                let stored = || schema.locate(&name).map(Column::Stored);
+                let stored = || schema.locate(&name).map(ResultColumn::Stored);
                 plan.add(shown, plan.computed(&name).map_or_else(stored, Ok)?);
             }
             plan.highlighter = clauses.into_highlighter(&plan, schema)?;
@@ -302,7 +307,8 @@ impl QueryPlan {
 
     /// `args` begin with the query.
     pub(crate) fn aggregate(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
-        let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), CommonQueryOptions::new());
+        let (text, mut args, mut shared) =
+            (&args[0], ArgParser(&args[1..]), CommonQueryOptions::new());
         let (mut steps, mut cursor, mut loaded, mut loads_all, mut has_scores) =
             (Vec::new(), None, Vec::new(), false, false);
         let mut is_grouped = false;
@@ -321,7 +327,7 @@ impl QueryPlan {
             }
         }
         let output = QueryOutput::Hits(HitListOptions::default());
-        let mut plan = shared.into_plan(text, schema, output, ValueForm::Typed)?;
+        let mut plan = shared.into_plan(text, schema, output, JsonMatchFormat::Typed)?;
         plan.loads_all = loads_all;
         let mut implied = Vec::from_iter(has_scores.then(|| Bytes::from(SCORE)));
         implied.extend(plan.distances());
@@ -330,12 +336,15 @@ impl QueryPlan {
         for (name, shown) in implied.chain(loaded) {
             let is_indexed = |field: &usize| match plan.form {
                 // Steps compute with a value, not with the array of all matches.
-                ValueForm::AllMatches => used.contains(&shown),
+                JsonMatchFormat::AllMatches => used.contains(&shown),
                 // As in Redis, an array is loaded whole, and `true` as 1.
                 _ => !schema.is_json || schema.fields[*field].has("SORTABLE"),
             };
-            let field = schema.find(&name).filter(is_indexed).map(Column::Field);
-            let stored = || schema.locate(&name).map(Column::Stored);
+            let field = schema
+                .find(&name)
+                .filter(is_indexed)
+                .map(ResultColumn::Field);
+            let stored = || schema.locate(&name).map(ResultColumn::Stored);
             let column = plan.computed(&name).or(field).map_or_else(stored, Ok)?;
             plan.add(shown, column);
         }
@@ -356,17 +365,19 @@ impl QueryPlan {
     }
 
     /// The column of a name that no document has.
-    fn computed(&self, name: &Bytes) -> Option<Column> {
+    fn computed(&self, name: &Bytes) -> Option<ResultColumn> {
         guard::look_up(name, self.query.probes.len());
         let mut names = self.query.probes.iter().map(|probe| probe.name.as_ref());
         match &name[..] {
-            KEY => Some(Column::Key),
-            SCORE => Some(Column::Score),
-            _ => names.position(|it| it == Some(name)).map(Column::Distance),
+            KEY => Some(ResultColumn::Key),
+            SCORE => Some(ResultColumn::Score),
+            _ => names
+                .position(|it| it == Some(name))
+                .map(ResultColumn::Distance),
         }
     }
 
-    fn add(&mut self, name: Bytes, column: Column) {
+    fn add(&mut self, name: Bytes, column: ResultColumn) {
         guard::look_up(&name, self.columns.len());
         if self.columns.iter().all(|(known, _)| *known != name) {
             self.columns.push((name, column));
@@ -412,11 +423,11 @@ impl QueryPlan {
     }
 
     /// Which hits are wanted: so many, with the first values of a column in a direction. Without a column, in the order of their records.
-    pub(crate) fn selection(&self) -> (Option<Column>, SortDirection, usize) {
+    pub(crate) fn selection(&self) -> (Option<ResultColumn>, SortDirection, usize) {
         let (sort, count) = match (&self.query.nearest, &self.output) {
-            (Some(knn), _) => (Some((Column::Distance(knn.probe), false)), knn.count),
+            (Some(knn), _) => (Some((ResultColumn::Distance(knn.probe), false)), knn.count),
             (None, QueryOutput::Hits(HitListOptions { offset, count, .. })) => {
-                let sort = self.sort.clone().or(Some((Column::Score, true)));
+                let sort = self.sort.clone().or(Some((ResultColumn::Score, true)));
                 (sort, if *count == 0 { 0 } else { offset + count })
             }
             (None, QueryOutput::Rows(_)) => self.limit.clone().unwrap_or((None, PAGE_ROWS)),
@@ -437,7 +448,7 @@ impl QueryPlan {
         let columns = self.columns.iter().map(|it| &it.1).chain(&ranked);
         let mut columns = columns.chain(self.sort.as_ref().map(|it| &it.0));
         let has_scores =
-            self.shows_scores() || columns.any(|column| matches!(column, Column::Score));
+            self.shows_scores() || columns.any(|column| matches!(column, ResultColumn::Score));
         has_scores && count > 0
     }
 
@@ -450,7 +461,7 @@ impl QueryPlan {
 }
 
 impl CursorOptions {
-    fn parse(args: &mut Args<'_>) -> Result<CursorOptions> {
+    fn parse(args: &mut ArgParser<'_>) -> Result<CursorOptions> {
         let mut paging = CursorOptions {
             count: 1_000,
             idle_ms: IDLE_MAX_MS,

@@ -5,19 +5,19 @@ use crate::document::user_key;
 use crate::plan::{HitListOptions, QueryPlan};
 use crate::schema::Schema;
 use crate::top_k::SortDirection;
-use crate::value::{ResultValue, Row};
+use crate::value::{ResultRow, ResultValue};
 use crate::wire::Response;
-use crate::{query, range};
+use crate::{query, range_evaluator};
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::reply::ReplyWriter;
 
 pub use crate::info::{info, CursorCounts};
 
 /// The reply to the `FT.EXPLAIN` in `args`, for the index with this `definition`.
-pub fn explain(protocol: Protocol, args: &[Bytes], definition: &[Bytes]) -> Result<Bytes> {
+pub fn explain(protocol: RespVersion, args: &[Bytes], definition: &[Bytes]) -> Result<Bytes> {
     let schema = Schema::parse(definition)?;
-    let plan = range::plan(args, &schema)?;
+    let plan = range_evaluator::plan(args, &schema)?;
     let mut reply = ReplyWriter::new(protocol);
     reply.bulk(query::explain(&plan.query, &schema).as_bytes());
     Ok(reply.finish())
@@ -25,13 +25,13 @@ pub fn explain(protocol: Protocol, args: &[Bytes], definition: &[Bytes]) -> Resu
 
 /// `write` adds the `count` results. Each takes so many elements in RESP2.
 fn results(
-    protocol: Protocol,
+    protocol: RespVersion,
     total: u64,
     (count, elements_each): (usize, usize),
     write: impl FnOnce(&mut ReplyWriter),
 ) -> Bytes {
     let mut reply = ReplyWriter::new(protocol);
-    if protocol == Protocol::Resp2 {
+    if protocol == RespVersion::Resp2 {
         write(reply.array(1 + count * elements_each).int(total as i64));
     } else {
         reply.map(5).simple("attributes").array(0);
@@ -45,7 +45,7 @@ fn results(
 
 /// The reply to an `FT.SEARCH`. `found` has the first hits of all ranges, in their order.
 pub fn hits(
-    protocol: Protocol,
+    protocol: RespVersion,
     plan: &QueryPlan,
     listing: &HitListOptions,
     found: Response,
@@ -64,7 +64,7 @@ pub fn hits(
     hits.drain(..listing.offset.min(hits.len()));
     plan.highlight(&mut hits);
 
-    let is_map = protocol == Protocol::Resp3;
+    let is_map = protocol == RespVersion::Resp3;
     let parts = [
         ("id", true),
         ("score", listing.has_scores),
@@ -104,10 +104,10 @@ fn sort_key(value: ResultValue) -> ResultValue {
 }
 
 /// The reply to an `FT.AGGREGATE`, or a page of its cursor.
-pub fn rows(protocol: Protocol, total: usize, rows: &[Row]) -> Bytes {
+pub fn rows(protocol: RespVersion, total: usize, rows: &[ResultRow]) -> Bytes {
     results(protocol, total as u64, (rows.len(), 1), |reply| {
         for row in rows {
-            if protocol == Protocol::Resp2 {
+            if protocol == RespVersion::Resp2 {
                 row.write(reply);
             } else {
                 row.write(reply.map(2).simple("extra_attributes"));

@@ -1,14 +1,14 @@
 //! What `FT.CREATE` defines: which keys are documents of an index, and which fields they have.
 
 use crate::aggregate::expression::Expression;
-use crate::args::{quoted, unknown, unsupported, upper, Args, Result};
+use crate::args::{quoted, unknown, unsupported, upper, ArgParser, Result};
 use crate::guard;
-use crate::text::{default_stop_words, lower, Language, StopWords};
+use crate::tokenizer::{default_stop_words, lower, Language, StopWords};
 use crate::vector::VectorField;
 use bytes::Bytes;
 use rangekv_model::memory;
-use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::types::json::Path;
+use rangekv_model_redis::acl::AclRights;
+use rangekv_model_redis::types::json::JsonPath;
 
 /// As in Redis.
 const FIELDS_MAX: usize = 1_024;
@@ -38,12 +38,12 @@ pub(crate) struct Schema {
     pub hints: Vec<&'static str>,
     /// Keys with this [mark](crate::skip_initial_scan) are left out.
     pub skip_mark: Option<u64>,
-    pub fields: Vec<Field>,
+    pub fields: Vec<SchemaField>,
 }
 
 /// The arguments of a definition before `SCHEMA`. Its expression and paths are not parsed yet, so rights are cheap to check.
 #[derive(Default)]
-pub struct Options<'a> {
+pub struct FtCreateOptions<'a> {
     pub(crate) is_json: bool,
     /// Never empty.
     pub(crate) prefixes: Vec<Bytes>,
@@ -79,11 +79,11 @@ pub enum DocumentAccess {
 pub(crate) struct FieldLocation {
     pub text: Bytes,
     /// `None` in a hash. In a JSON document, such a location finds nothing.
-    pub path: Option<Path>,
+    pub path: Option<JsonPath>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Field {
+pub(crate) struct SchemaField {
     /// As queries call it.
     pub name: Bytes,
     pub location: FieldLocation,
@@ -141,7 +141,7 @@ impl FieldKind {
 impl FieldLocation {
     pub fn parse(text: &Bytes, is_json: bool) -> Result<FieldLocation> {
         let path = is_json
-            .then(|| Path::parse(&String::from_utf8_lossy(text)))
+            .then(|| JsonPath::parse(&String::from_utf8_lossy(text)))
             .transpose();
         Ok(FieldLocation {
             text: text.clone(),
@@ -150,12 +150,12 @@ impl FieldLocation {
     }
 }
 
-impl Field {
+impl SchemaField {
     pub fn has(&self, flag: &str) -> bool {
         self.flags.contains(&flag)
     }
 
-    fn parse(text: &Bytes, args: &mut Args<'_>, is_json: bool) -> Result<Field> {
+    fn parse(text: &Bytes, args: &mut ArgParser<'_>, is_json: bool) -> Result<SchemaField> {
         let name = args.option("AS")?.unwrap_or(text);
         let typed = args
             .next()
@@ -204,7 +204,7 @@ impl Field {
             }
         }
         let in_order = known.iter().copied().filter(|it| flags.contains(it));
-        Ok(Field {
+        Ok(SchemaField {
             name: name.clone(),
             location: FieldLocation::parse(text, is_json)?,
             kind,
@@ -213,12 +213,12 @@ impl Field {
     }
 }
 
-impl<'a> Options<'a> {
+impl<'a> FtCreateOptions<'a> {
     /// `definition` has the arguments of `FT.CREATE` behind the name.
-    pub fn parse(definition: &'a [Bytes]) -> Result<Options<'a>> {
+    pub fn parse(definition: &'a [Bytes]) -> Result<FtCreateOptions<'a>> {
         guard::spend(definition.len() as u64 / 8);
         memory::make(size_of_val(definition));
-        let (mut args, mut options) = (Args(definition), Options::default());
+        let (mut args, mut options) = (ArgParser(definition), FtCreateOptions::default());
         while !args.take("SCHEMA") {
             let at = definition.len() - args.0.len();
             let typed = args.next().ok_or("ERR No schema found")?;
@@ -260,14 +260,14 @@ impl<'a> Options<'a> {
     }
 
     /// Whether a user has this access to every key that the index could ever have.
-    pub fn allow(&self, rights: &Rights, access: DocumentAccess) -> bool {
+    pub fn allow(&self, rights: &AclRights, access: DocumentAccess) -> bool {
         rights.cover_prefixes(&self.prefixes, access != DocumentAccess::Read, guard::spend)
     }
 }
 
 /// Refuses a user who lacks rights to a prefix of the index. `None` = the user may do everything.
 pub fn authorize(
-    rights: Option<&Rights>,
+    rights: Option<&AclRights>,
     definition: &[Bytes],
     access: DocumentAccess,
 ) -> Result<()> {
@@ -280,7 +280,7 @@ pub fn authorize(
         DocumentAccess::Delete => "DD needs the right to write all keys with the index's prefixes",
     };
     match rights {
-        Some(rights) if !Options::parse(definition)?.allow(rights, access) => {
+        Some(rights) if !FtCreateOptions::parse(definition)?.allow(rights, access) => {
             Err(format!("NOPERM {refusal}"))
         }
         _ => Ok(()),
@@ -294,9 +294,9 @@ impl Schema {
         for argument in definition {
             guard::read(argument.len());
             // As text, a byte that is no UTF-8 takes three.
-            memory::make(size_of::<Field>() + 3 * argument.len());
+            memory::make(size_of::<SchemaField>() + 3 * argument.len());
         }
-        let options = Options::parse(definition)?;
+        let options = FtCreateOptions::parse(definition)?;
         let filter = options
             .filter
             .map(|text| Expression::parse(text).map(|parsed| (text.clone(), parsed)));
@@ -323,9 +323,9 @@ impl Schema {
                 schema.score
             ));
         }
-        let mut args = Args(options.fields);
+        let mut args = ArgParser(options.fields);
         while let Some(text) = args.next() {
-            let field = Field::parse(text, &mut args, schema.is_json)?;
+            let field = SchemaField::parse(text, &mut args, schema.is_json)?;
             if schema.find(&field.name).is_some() {
                 let name = String::from_utf8_lossy(&field.name);
                 return Err(format!("Duplicate field in schema - {name}"));

@@ -5,10 +5,10 @@
 
 use crate::args::Result;
 use crate::guard;
-use crate::schema::Options;
+use crate::schema::FtCreateOptions;
 use crate::wire::{Catalog, Request, Response, SkipMarkReservation};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Txn, View, DISTINCT_SEED_BITS};
+use rangekv_model::eval::{EvalContext, Txn, View, DISTINCT_SEED_BITS};
 use rangekv_model_redis::documents::KeyPrefixes;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::layout::value::{ValueKind, ValueRecord};
@@ -21,10 +21,10 @@ const RESERVED_MAX: usize = 64;
 
 impl Catalog {
     /// Reserves a mark above all that are in use.
-    pub fn reserve_mark(&mut self, context: &Context<'_>) -> Result<SkipMarkReservation> {
+    pub fn reserve_mark(&mut self, context: &EvalContext<'_>) -> Result<SkipMarkReservation> {
         let mut in_use = self.reserved.clone();
         for entry in &self.entries {
-            in_use.extend(Options::parse(&entry.definition)?.skip_mark);
+            in_use.extend(FtCreateOptions::parse(&entry.definition)?.skip_mark);
         }
         in_use.sort_unstable();
         let least = in_use.last().map_or(0, |it| it + 1);
@@ -51,21 +51,21 @@ impl Catalog {
 
 /// The definition of the same index with all its keys.
 pub(crate) fn without_skipping(definition: &[Bytes]) -> Result<Vec<Bytes>> {
-    let positions = Options::parse(definition)?.skip_positions;
+    let positions = FtCreateOptions::parse(definition)?.skip_positions;
     let kept = (0..definition.len()).filter(|at| positions.binary_search(at).is_err());
     Ok(kept.map(|at| definition[at].clone()).collect())
 }
 
 /// Marks the first keys of the request, and removes their marks that are no longer in use.
 pub(crate) fn mark_page(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     db: Database,
     request: &Request,
     txn: &mut Txn<'_>,
 ) -> Result<Response> {
     let SkipMarkReservation { mark, in_use } =
         request.marking.as_ref().ok_or("ERR a mark is missing")?;
-    let options = Options::parse(&request.definition)?;
+    let options = FtCreateOptions::parse(&request.definition)?;
     let kind = if options.is_json {
         ValueKind::Json
     } else {

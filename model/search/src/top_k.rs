@@ -119,13 +119,13 @@ impl<T> TopK<T> {
 }
 
 /// Selects the first hits of a plan from those that the ranges answer.
-pub struct FirstHits(TopK<Hit>);
+pub struct TopHitsMerger(TopK<Hit>);
 
-impl FirstHits {
+impl TopHitsMerger {
     /// No hits yet.
-    pub fn new(plan: &QueryPlan) -> FirstHits {
+    pub fn new(plan: &QueryPlan) -> TopHitsMerger {
         let (_, direction, count) = plan.selection();
-        FirstHits(TopK::new(count, direction))
+        TopHitsMerger(TopK::new(count, direction))
     }
 
     /// How many hits the plan wants.

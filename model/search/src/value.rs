@@ -20,7 +20,7 @@ pub(crate) enum ResultValue {
 
 /// Names with their values, in the order of the reply.
 #[derive(Clone, Debug, Default)]
-pub struct Row(pub(crate) Vec<(Bytes, ResultValue)>);
+pub struct ResultRow(pub(crate) Vec<(Bytes, ResultValue)>);
 
 impl ResultValue {
     pub fn number(&self) -> Option<f64> {
@@ -152,7 +152,7 @@ impl PartialEq for ResultValue {
 
 impl Eq for ResultValue {}
 
-impl Row {
+impl ResultRow {
     pub(crate) fn value(&self, name: &[u8]) -> &ResultValue {
         guard::look_up(name, self.0.len());
         let found = self.0.iter().find(|(known, _)| known == name);
@@ -172,7 +172,7 @@ impl Row {
         guard::read(self.0.len());
         let bytes =
             |(name, it): &(Bytes, ResultValue)| size_of::<Bytes>() + name.len() + it.bytes();
-        size_of::<Row>() + self.0.iter().map(bytes).sum::<usize>()
+        size_of::<ResultRow>() + self.0.iter().map(bytes).sum::<usize>()
     }
 
     pub(crate) fn write(&self, reply: &mut ReplyWriter) {

@@ -44,7 +44,7 @@ const ELEMENTS: [VectorElementType; 6] = [
 
 /// The parameters of a graph, under the names of the paper (Malkov and Yashunin, 2016).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Hnsw {
+pub(crate) struct HnswParameters {
     pub m: usize,
     pub ef_construction: usize,
     pub ef_runtime: usize,
@@ -56,7 +56,7 @@ pub(crate) struct VectorField {
     pub dimensions: usize,
     pub metric: DistanceMetric,
     /// `None` = `FLAT`.
-    pub hnsw: Option<Hnsw>,
+    pub hnsw: Option<HnswParameters>,
 }
 
 impl VectorField {
@@ -65,7 +65,7 @@ impl VectorField {
         let bad = |why: String| args::bad("vector similarity", &why);
         let mut hnsw = match &upper(algorithm)[..] {
             "FLAT" => None,
-            "HNSW" => Some(Hnsw {
+            "HNSW" => Some(HnswParameters {
                 m: 16,
                 ef_construction: 200,
                 ef_runtime: 10,

@@ -1,9 +1,9 @@
 //! What a coordinator and a range send each other, and the record of definitions. All of it is Protocol Buffers.
 
-use crate::value::{ResultValue, Row};
+use crate::value::{ResultRow, ResultValue};
 use bytes::Bytes;
 use prost::{Enumeration, Message};
-use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::acl::AclRights;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 
 /// The task that a request gives to a range.
@@ -94,8 +94,8 @@ impl Request {
     }
 
     /// `None` if there is nothing to check.
-    pub(crate) fn rights(&self) -> Result<Option<Rights>, &'static str> {
-        let mut rights = Rights::default();
+    pub(crate) fn rights(&self) -> Result<Option<AclRights>, &'static str> {
+        let mut rights = AclRights::default();
         self.rules.iter().try_for_each(|rule| rights.apply(rule))?;
         Ok((!self.rules.is_empty()).then_some(rights))
     }
@@ -263,7 +263,7 @@ impl Cell {
 
 impl Hit {
     /// A row that may be kept: it does not hold the whole response in memory, as [`row`](Self::row) does.
-    pub(crate) fn copied_row(&self) -> Row {
+    pub(crate) fn copied_row(&self) -> ResultRow {
         let copy = |bytes: &mut Bytes| {
             crate::guard::allocate(bytes.len());
             *bytes = Bytes::copy_from_slice(&bytes[..]);
@@ -278,9 +278,9 @@ impl Hit {
         row
     }
 
-    pub(crate) fn row(&self) -> Row {
+    pub(crate) fn row(&self) -> ResultRow {
         let cells = self.cells.iter();
-        Row(cells.map(|it| (it.name.clone(), it.value())).collect())
+        ResultRow(cells.map(|it| (it.name.clone(), it.value())).collect())
     }
 }
 

@@ -13,7 +13,7 @@ const HEADERS: u8 = 1;
 
 /// Follows the frames of one connection.
 #[derive(Default)]
-pub(crate) struct FrameTracker {
+pub(crate) struct Http2FrameTracker {
     /// What has come of the next frame's head.
     head: Vec<u8>,
     /// Bytes before the next head.
@@ -21,7 +21,7 @@ pub(crate) struct FrameTracker {
     has_begun: bool,
 }
 
-impl FrameTracker {
+impl Http2FrameTracker {
     /// Takes in the next bytes of the connection. Returns how many requests they open; none in other protocols.
     pub fn requests_in(&mut self, mut bytes: &[u8]) -> usize {
         let mut requests = 0;
@@ -62,7 +62,7 @@ mod tests {
         for (start, expected) in [(PREFACE, 2), (b"POST / HTTP/1.1\r\n\r\n", 0)] {
             let all = [start, &frames].concat();
             for size in 1..=all.len() {
-                let mut frames = FrameTracker::default();
+                let mut frames = Http2FrameTracker::default();
                 let counts = all.chunks(size).map(|part| frames.requests_in(part));
                 assert_eq!(counts.sum::<usize>(), expected, "parts of {size}");
             }

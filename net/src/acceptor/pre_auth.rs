@@ -4,7 +4,7 @@
 //! whatever those would buffer. A port admits only so many such connections. If it is full, the oldest connection of the
 //! address with the most connections is closed. So one host can't keep the others out.
 
-use super::budget::Permit;
+use super::fd_budget::ConnectionPermit;
 use crate::socket::Socket;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
@@ -33,10 +33,10 @@ const STAY_MIN: Duration = Duration::from_millis(250);
 
 /// The unauthenticated connections of one port.
 #[derive(Default)]
-pub(crate) struct PreAuthLimit(Mutex<UnauthenticatedSet>);
+pub(crate) struct PreAuthLimit(Mutex<PreAuthTable>);
 
 #[derive(Default)]
-struct UnauthenticatedSet {
+struct PreAuthTable {
     /// By address, then in the order of their arrival. No inner map is empty.
     by_host: BTreeMap<IpAddr, BTreeMap<u64, PreAuthConnection>>,
     count: usize,
@@ -55,7 +55,7 @@ struct PreAuthConnection {
     read_on: Option<oneshot::Sender<()>>,
 }
 
-impl UnauthenticatedSet {
+impl PreAuthTable {
     fn remove(&mut self, host: IpAddr, number: u64) -> Option<PreAuthConnection> {
         let of_host = self.by_host.get_mut(&host)?;
         let connection = of_host.remove(&number)?;
@@ -91,7 +91,7 @@ impl PreAuthLimit {
     pub fn enter(
         self: &Arc<Self>,
         tcp: TcpStream,
-        permit: Permit,
+        permit: ConnectionPermit,
         host: IpAddr,
         time_max: Duration,
     ) -> (LimitedTcpStream, PreAuthTicket) {
@@ -165,7 +165,7 @@ impl PreAuthTicket {
 
     /// Counts `more` requests of HTTP/2. Returns whether the port's limit allows them.
     pub fn add_requests(&self, more: usize) -> bool {
-        let UnauthenticatedSet {
+        let PreAuthTable {
             by_host, requests, ..
         } = &mut *self.pre_auth.0.lock();
         let of_host = by_host.get_mut(&self.host);
@@ -191,7 +191,7 @@ pub(crate) struct LimitedTcpStream {
     tcp: TcpStream,
     auth_state: AuthState,
     /// Of a connection that was accepted.
-    permit: Option<Permit>,
+    permit: Option<ConnectionPermit>,
 }
 
 enum AuthState {

@@ -16,7 +16,7 @@ use crate::layout::collection::Collection;
 use crate::layout::keys::SUGGESTIONS;
 use crate::layout::value::ValueKind;
 use crate::number::integer_within;
-use crate::rdb::{module, Writer};
+use crate::rdb::{module, RdbWriter};
 use crate::reply::{self, ReplyWriter};
 use crate::{continue_if, float};
 use bytes::Bytes;
@@ -231,7 +231,7 @@ fn put(call: &mut CommandCall<'_, '_>, entry: Vec<u8>, score: f32, payload: &[u8
 }
 
 /// Writes the value as `DUMP` has it.
-pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut RdbWriter) {
     let start = from.sub_key(SUGGESTIONS, &[]);
     module::write_dictionary(from.meta.size, out, |out| {
         view.scan(&start, &after(&start), &mut |key, record| {

@@ -2,7 +2,7 @@
 
 use super::grammar::Rng;
 use bytes::Bytes;
-use rangekv_model_redis::layout::text::{CHUNK_BYTES, WHOLE_BYTES_MAX};
+use rangekv_model_redis::layout::strings::{CHUNK_BYTES, WHOLE_BYTES_MAX};
 
 const KEYS: &[&str] = &["long", "long", "long", "other", "other", "third", "none"];
 

@@ -68,8 +68,8 @@ use compare::{
     show, sorts,
 };
 use grammar::Rng;
-use rangekv_model::eval::{Context, Evaluator, Txn};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::layout::{keys, value};
@@ -92,16 +92,16 @@ const DUMP_SEQUENCES: u64 = 500;
 const REPLICA_SEQUENCES: u64 = 1000;
 
 struct Setting {
-    protocol: Protocol,
+    protocol: RespVersion,
     db: u8,
 }
 
 impl Setting {
     fn of(seed: u64) -> Self {
         let protocol = if seed.is_multiple_of(2) {
-            Protocol::Resp2
+            RespVersion::Resp2
         } else {
-            Protocol::Resp3
+            RespVersion::Resp3
         };
         let db = if seed.is_multiple_of(3) { 3 } else { 0 };
         Setting { protocol, db }
@@ -112,7 +112,7 @@ impl Setting {
 struct Model {
     records: BTreeMap<Bytes, Bytes>,
     seed: u64,
-    protocol: Protocol,
+    protocol: RespVersion,
     db: u8,
     /// Whether collections may have their elements in another order than in Redis.
     is_unordered: bool,
@@ -140,7 +140,7 @@ impl Model {
     fn run(&mut self, args: &[Bytes]) -> Bytes {
         self.seed += 1;
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-        let context = Context {
+        let context = EvalContext {
             now_ms: since_epoch.as_millis() as u64,
             uncertainty_ms: 0,
             latest_ms: since_epoch.as_millis() as u64,

@@ -1,10 +1,10 @@
 //! The expressions of `APPLY` and `FILTER`. An operation on a missing value gives a null, and a comparison with one is false.
 
-use super::functions::{self, Function};
+use super::functions::{self, ApplyFunction};
 use crate::args::{float, quoted, Result};
 use crate::guard;
-use crate::text::{unescape, word_bytes};
-use crate::value::{ResultValue, Row};
+use crate::tokenizer::{unescape, word_bytes};
+use crate::value::{ResultRow, ResultValue};
 use bytes::Bytes;
 use std::cmp::Ordering;
 
@@ -30,10 +30,10 @@ pub(crate) enum Expression {
     Name(Bytes),
     Not(Box<Expression>),
     Binary(&'static str, Box<[Expression; 2]>),
-    Call(&'static Function, Vec<Expression>),
+    Call(&'static ApplyFunction, Vec<Expression>),
 }
 
-struct Parser<'a> {
+struct ExpressionParser<'a> {
     whole: &'a [u8],
     rest: &'a [u8],
     parts: usize,
@@ -43,7 +43,7 @@ impl Expression {
     pub fn parse(text: &[u8]) -> Result<Expression> {
         guard::read(text.len());
         guard::allocate(text.len());
-        let mut parser = Parser {
+        let mut parser = ExpressionParser {
             whole: text,
             rest: text,
             parts: 0,
@@ -68,7 +68,7 @@ impl Expression {
         }
     }
 
-    pub fn evaluate(&self, row: &Row) -> Result<ResultValue> {
+    pub fn evaluate(&self, row: &ResultRow) -> Result<ResultValue> {
         guard::spend(1);
         match self {
             Expression::Constant(value) => Ok(value.clone()),
@@ -120,7 +120,7 @@ fn operate(operator: &str, left: &ResultValue, right: &ResultValue) -> Result<Re
     }
 }
 
-impl<'a> Parser<'a> {
+impl<'a> ExpressionParser<'a> {
     fn error(&self, why: &str) -> String {
         let (offset, whole) = (self.whole.len() - self.rest.len(), quoted(self.whole));
         format!("Syntax error at offset {offset}: {why}, in the expression {whole}")

@@ -3,7 +3,7 @@
 use crate::args::{quoted, Result};
 use crate::document::{is_place, metres, place};
 use crate::guard;
-use crate::text::lower;
+use crate::tokenizer::lower;
 use crate::value::ResultValue;
 use bytes::Bytes;
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, Utc};
@@ -16,7 +16,7 @@ const TEXT_GROWTH: usize = 3;
 const TIME_GROWTH: usize = 20;
 
 #[derive(Debug)]
-pub(crate) struct Function {
+pub(crate) struct ApplyFunction {
     name: &'static str,
     pub arity: RangeInclusive<usize>,
     /// It is called with nulls, too. Any other function gives a null then.
@@ -28,8 +28,8 @@ const fn of(
     name: &'static str,
     arity: RangeInclusive<usize>,
     run: fn(&[ResultValue]) -> Result<ResultValue>,
-) -> Function {
-    Function {
+) -> ApplyFunction {
+    ApplyFunction {
         name,
         arity,
         takes_nulls: false,
@@ -38,10 +38,10 @@ const fn of(
 }
 
 #[rustfmt::skip]
-static TABLE: &[Function] = &[
-    Function { takes_nulls: true, ..of("exists", 1..=1, |a| Ok((a[0] != ResultValue::Null).into())) },
-    Function { takes_nulls: true, ..of("case", 3..=3, |a| Ok(a[if a[0].is_true() { 1 } else { 2 }].clone())) },
-    Function { takes_nulls: true, ..of("format", 1..=usize::MAX, format) },
+static TABLE: &[ApplyFunction] = &[
+    ApplyFunction { takes_nulls: true, ..of("exists", 1..=1, |a| Ok((a[0] != ResultValue::Null).into())) },
+    ApplyFunction { takes_nulls: true, ..of("case", 3..=3, |a| Ok(a[if a[0].is_true() { 1 } else { 2 }].clone())) },
+    ApplyFunction { takes_nulls: true, ..of("format", 1..=usize::MAX, format) },
     of("abs", 1..=1, |a| numeric(a, f64::abs)),
     of("ceil", 1..=1, |a| numeric(a, f64::ceil)),
     of("exp", 1..=1, |a| numeric(a, f64::exp)),
@@ -73,11 +73,11 @@ static TABLE: &[Function] = &[
 ];
 
 /// `name` is in lower case.
-pub(super) fn find(name: &[u8]) -> Option<&'static Function> {
+pub(super) fn find(name: &[u8]) -> Option<&'static ApplyFunction> {
     TABLE.iter().find(|it| it.name.as_bytes() == name)
 }
 
-impl Function {
+impl ApplyFunction {
     pub fn call(&self, arguments: &[ResultValue]) -> Result<ResultValue> {
         if !self.takes_nulls && arguments.contains(&ResultValue::Null) {
             return Ok(ResultValue::Null);

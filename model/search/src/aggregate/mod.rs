@@ -5,7 +5,7 @@ mod functions;
 pub(crate) mod pipeline;
 mod reducers;
 
-use crate::args::{quoted, upper, Args, Result};
+use crate::args::{quoted, upper, ArgParser, Result};
 use crate::guard;
 use crate::plan::{not_loaded, property};
 use bytes::Bytes;
@@ -36,7 +36,7 @@ pub(crate) struct SortAndLimit {
 
 impl AggregateStep {
     /// Adds the step that begins with `option`. Returns false if none does.
-    pub fn parse(option: &str, args: &mut Args<'_>, steps: &mut Vec<Self>) -> Result<bool> {
+    pub fn parse(option: &str, args: &mut ArgParser<'_>, steps: &mut Vec<Self>) -> Result<bool> {
         let step = match option {
             "APPLY" => {
                 let text = args.value(option)?;
@@ -127,7 +127,7 @@ impl AggregateStep {
 }
 
 impl SortAndLimit {
-    fn sort_by(&mut self, args: &mut Args<'_>) -> Result<()> {
+    fn sort_by(&mut self, args: &mut ArgParser<'_>) -> Result<()> {
         for word in args.list("SORTBY")? {
             match (&upper(word)[..], self.keys.last_mut()) {
                 (direction @ ("ASC" | "DESC"), Some((_, is_descending))) => {

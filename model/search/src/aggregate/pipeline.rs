@@ -5,7 +5,7 @@ use super::{AggregateStep, SortAndLimit};
 use crate::args::Result;
 use crate::guard;
 use crate::plan::Aggregation;
-use crate::value::{ResultValue, Row};
+use crate::value::{ResultRow, ResultValue};
 use crate::wire::Hit;
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 /// The steps of one aggregation, and the rows that they keep.
-pub struct Pipeline<'a> {
+pub struct AggregatePipeline<'a> {
     stages: Vec<PipelineStage<'a>>,
-    results: Vec<Row>,
+    results: Vec<ResultRow>,
     /// About the memory of all that is kept.
     pub bytes: usize,
 }
@@ -24,11 +24,11 @@ pub struct Pipeline<'a> {
 struct PipelineStage<'a> {
     step: &'a AggregateStep,
     seen: usize,
-    rows: Vec<Row>,
+    rows: Vec<ResultRow>,
     groups: BTreeMap<Vec<ResultValue>, Vec<ReducerState>>,
 }
 
-impl<'a> Pipeline<'a> {
+impl<'a> AggregatePipeline<'a> {
     /// No rows yet.
     pub fn new(Aggregation { steps, .. }: &'a Aggregation) -> Self {
         guard::allocate(steps.len() * size_of::<PipelineStage<'_>>());
@@ -38,7 +38,7 @@ impl<'a> Pipeline<'a> {
             rows: Vec::new(),
             groups: BTreeMap::new(),
         });
-        Pipeline {
+        AggregatePipeline {
             stages: stages.collect(),
             results: Vec::new(),
             bytes: 0,
@@ -58,8 +58,8 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    fn push_at(&mut self, first: usize, mut row: Row) -> Result<()> {
-        guard::allocate(2 * size_of::<Row>() + size_of_val(&row.0[..]));
+    fn push_at(&mut self, first: usize, mut row: ResultRow) -> Result<()> {
+        guard::allocate(2 * size_of::<ResultRow>() + size_of_val(&row.0[..]));
         for stage in &mut self.stages[first..] {
             match stage.take(row, &mut self.bytes)? {
                 Some(passed) => row = passed,
@@ -72,7 +72,7 @@ impl<'a> Pipeline<'a> {
     }
 
     /// The number of rows before the last `LIMIT`, the results, and about their memory.
-    pub fn finish(mut self) -> Result<(usize, Vec<Row>, usize)> {
+    pub fn finish(mut self) -> Result<(usize, Vec<ResultRow>, usize)> {
         for at in 0..self.stages.len() {
             for row in self.stages[at].flush() {
                 self.push_at(at + 1, row)?;
@@ -93,7 +93,7 @@ impl SortAndLimit {
     }
 
     /// Sorts, and returns the rows behind the end.
-    fn trim(&self, rows: &mut Vec<Row>) -> Vec<Row> {
+    fn trim(&self, rows: &mut Vec<ResultRow>) -> Vec<ResultRow> {
         guard::allocate(size_of_val(&rows[..]));
         rows.sort_by(|a, b| {
             guard::spend(self.keys.len() as u64);
@@ -108,7 +108,7 @@ impl SortAndLimit {
 
 impl PipelineStage<'_> {
     /// Returns the row if it goes on at once.
-    fn take(&mut self, mut row: Row, bytes: &mut usize) -> Result<Option<Row>> {
+    fn take(&mut self, mut row: ResultRow, bytes: &mut usize) -> Result<Option<ResultRow>> {
         guard::allocate(2 * size_of::<(Bytes, ResultValue)>());
         self.seen += 1;
         match self.step {
@@ -128,7 +128,7 @@ impl PipelineStage<'_> {
                 self.rows.push(row);
                 if self.rows.len() / 2 > it.end() {
                     let dropped = it.trim(&mut self.rows);
-                    *bytes -= dropped.iter().map(Row::bytes).sum::<usize>();
+                    *bytes -= dropped.iter().map(ResultRow::bytes).sum::<usize>();
                 }
             }
             AggregateStep::Group(names, reducers) => {
@@ -149,7 +149,7 @@ impl PipelineStage<'_> {
     }
 
     /// The rows that it has kept back.
-    fn flush(&mut self) -> Vec<Row> {
+    fn flush(&mut self) -> Vec<ResultRow> {
         match self.step {
             AggregateStep::Apply(..) | AggregateStep::Filter(_) => Vec::new(),
             AggregateStep::Arrange(it) => {
@@ -158,10 +158,10 @@ impl PipelineStage<'_> {
             }
             AggregateStep::Group(names, reducers) => {
                 let row = |(key, states): (Vec<ResultValue>, Vec<ReducerState>)| {
-                    guard::allocate(size_of::<Row>() + 2 * size_of_val(&key[..]));
+                    guard::allocate(size_of::<ResultRow>() + 2 * size_of_val(&key[..]));
                     let states = reducers.iter().zip(states);
                     let reduced = states.map(|(it, state)| (it.name.clone(), it.finish(state)));
-                    Row(names.iter().cloned().zip(key).chain(reduced).collect())
+                    ResultRow(names.iter().cloned().zip(key).chain(reduced).collect())
                 };
                 take(&mut self.groups).into_iter().map(row).collect()
             }

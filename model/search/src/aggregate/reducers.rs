@@ -1,9 +1,9 @@
 //! The functions of `REDUCE`.
 
-use crate::args::{number, quoted, upper, Args, Result};
+use crate::args::{number, quoted, upper, ArgParser, Result};
 use crate::guard;
 use crate::plan::property;
-use crate::value::{ResultValue, ResultValue::Null, Row};
+use crate::value::{ResultRow, ResultValue, ResultValue::Null};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -16,11 +16,11 @@ pub(crate) struct Reducer {
     /// Of its result.
     pub name: Bytes,
     input: Option<Bytes>,
-    function: Function,
+    function: ReducerKind,
 }
 
 #[derive(Debug)]
-enum Function {
+enum ReducerKind {
     Count,
     CountDistinct,
     ToList,
@@ -51,25 +51,25 @@ pub(crate) struct ReducerState {
 
 impl Reducer {
     /// Reads what follows `REDUCE`.
-    pub fn parse(args: &mut Args<'_>) -> Result<Reducer> {
+    pub fn parse(args: &mut ArgParser<'_>) -> Result<Reducer> {
         let (typed, list) = (args.value("REDUCE")?, args.list("REDUCE")?);
         let by = |word: &Bytes, name: &Bytes, is_descending| {
             word.eq_ignore_ascii_case(b"by")
-                .then(|| Function::First(Some((property(name), is_descending))))
+                .then(|| ReducerKind::First(Some((property(name), is_descending))))
         };
         let function = match (&upper(typed)[..], list) {
-            ("COUNT", []) => Some(Function::Count),
-            ("COUNT_DISTINCT" | "COUNT_DISTINCTISH", [_]) => Some(Function::CountDistinct),
-            ("TOLIST", [_]) => Some(Function::ToList),
-            ("SUM", [_]) => Some(Function::Sum),
-            ("MIN", [_]) => Some(Function::Min),
-            ("MAX", [_]) => Some(Function::Max),
-            ("AVG", [_]) => Some(Function::Mean),
-            ("STDDEV", [_]) => Some(Function::Deviation),
+            ("COUNT", []) => Some(ReducerKind::Count),
+            ("COUNT_DISTINCT" | "COUNT_DISTINCTISH", [_]) => Some(ReducerKind::CountDistinct),
+            ("TOLIST", [_]) => Some(ReducerKind::ToList),
+            ("SUM", [_]) => Some(ReducerKind::Sum),
+            ("MIN", [_]) => Some(ReducerKind::Min),
+            ("MAX", [_]) => Some(ReducerKind::Max),
+            ("AVG", [_]) => Some(ReducerKind::Mean),
+            ("STDDEV", [_]) => Some(ReducerKind::Deviation),
             ("QUANTILE", [_, share]) => Some(number(share, "QUANTILE")?)
                 .filter(|it| (0.0..=1.0).contains(it))
-                .map(Function::Quantile),
-            ("FIRST_VALUE", [_]) => Some(Function::First(None)),
+                .map(ReducerKind::Quantile),
+            ("FIRST_VALUE", [_]) => Some(ReducerKind::First(None)),
             ("FIRST_VALUE", [_, word, name]) => by(word, name, false),
             ("FIRST_VALUE", [_, word, name, direction])
                 if ["ASC", "DESC"].contains(&&upper(direction)[..]) =>
@@ -78,7 +78,7 @@ impl Reducer {
             }
             ("RANDOM_SAMPLE", [_, size]) => Some(number(size, "RANDOM_SAMPLE")?)
                 .filter(|it| *it <= 1_000)
-                .map(Function::Sample),
+                .map(ReducerKind::Sample),
             _ => None,
         };
         let function = function.ok_or_else(|| {
@@ -100,24 +100,26 @@ impl Reducer {
 
     pub fn inputs(&self) -> impl Iterator<Item = &Bytes> {
         self.input.iter().chain(match &self.function {
-            Function::First(Some((name, _))) => Some(name),
+            ReducerKind::First(Some((name, _))) => Some(name),
             _ => None,
         })
     }
 
     /// Takes in a row. Returns about how many more bytes the state has.
-    pub fn add(&self, state: &mut ReducerState, row: &Row) -> usize {
+    pub fn add(&self, state: &mut ReducerState, row: &ResultRow) -> usize {
         guard::allocate(NODE_BYTES);
         let input = self.input.as_ref();
         let value = input.map_or(&Null, |name| row.value(name));
         match (&self.function, value) {
-            (Function::Count, _) => state.count += 1,
-            (Function::CountDistinct | Function::ToList | Function::Sample(_), Null) => {}
-            (Function::ToList, ResultValue::List(values)) => {
+            (ReducerKind::Count, _) => state.count += 1,
+            (ReducerKind::CountDistinct | ReducerKind::ToList | ReducerKind::Sample(_), Null) => {}
+            (ReducerKind::ToList, ResultValue::List(values)) => {
                 return values.iter().map(|it| state.add_distinct(it)).sum()
             }
-            (Function::CountDistinct | Function::ToList, _) => return state.add_distinct(value),
-            (Function::First(order), _) => {
+            (ReducerKind::CountDistinct | ReducerKind::ToList, _) => {
+                return state.add_distinct(value)
+            }
+            (ReducerKind::First(order), _) => {
                 let (rank, is_descending) = match order {
                     Some((name, is_descending)) => (row.value(name), *is_descending),
                     None => (&Null, false),
@@ -135,7 +137,7 @@ impl Reducer {
                     };
                 }
             }
-            (Function::Sample(size), _) => {
+            (ReducerKind::Sample(size), _) => {
                 guard::read(value.bytes());
                 state.count += 1;
                 let hash = xxh3_64_with_seed(&value.text().unwrap_or_default(), state.count);
@@ -161,16 +163,16 @@ impl Reducer {
         guard::read(state.numbers.len());
         let count = state.count as f64;
         ResultValue::Number(match self.function {
-            Function::ToList => return ResultValue::List(state.distinct.into_iter().collect()),
-            Function::Sample(_) => return ResultValue::List(state.best.into_values().collect()),
-            Function::First(_) => return state.best.into_values().next().unwrap_or_default(),
-            Function::Count => count,
-            Function::CountDistinct => state.distinct.len() as f64,
+            ReducerKind::ToList => return ResultValue::List(state.distinct.into_iter().collect()),
+            ReducerKind::Sample(_) => return ResultValue::List(state.best.into_values().collect()),
+            ReducerKind::First(_) => return state.best.into_values().next().unwrap_or_default(),
+            ReducerKind::Count => count,
+            ReducerKind::CountDistinct => state.distinct.len() as f64,
             _ if state.count == 0 => f64::NAN,
-            Function::Sum | Function::Min | Function::Max => state.number,
-            Function::Mean => state.number / count,
-            Function::Deviation => (state.squares / (count - 1.0).max(1.0)).sqrt(),
-            Function::Quantile(share) => {
+            ReducerKind::Sum | ReducerKind::Min | ReducerKind::Max => state.number,
+            ReducerKind::Mean => state.number / count,
+            ReducerKind::Deviation => (state.squares / (count - 1.0).max(1.0)).sqrt(),
+            ReducerKind::Quantile(share) => {
                 let at = ((share * count).ceil() as usize).max(1) - 1;
                 *state.numbers.select_nth_unstable_by(at, f64::total_cmp).1
             }
@@ -188,18 +190,18 @@ impl ReducerState {
         }
     }
 
-    fn add_number(&mut self, function: &Function, number: f64) -> usize {
+    fn add_number(&mut self, function: &ReducerKind, number: f64) -> usize {
         self.count += 1;
         match function {
-            Function::Min | Function::Max if self.count == 1 => self.number = number,
-            Function::Min => self.number = self.number.min(number),
-            Function::Max => self.number = self.number.max(number),
-            Function::Deviation => {
+            ReducerKind::Min | ReducerKind::Max if self.count == 1 => self.number = number,
+            ReducerKind::Min => self.number = self.number.min(number),
+            ReducerKind::Max => self.number = self.number.max(number),
+            ReducerKind::Deviation => {
                 let deviation = number - self.number;
                 self.number += deviation / self.count as f64;
                 self.squares += deviation * (number - self.number);
             }
-            Function::Quantile(_) => {
+            ReducerKind::Quantile(_) => {
                 self.numbers.push(number);
                 return size_of::<f64>();
             }

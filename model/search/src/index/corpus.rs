@@ -9,16 +9,16 @@ use super::contents::{LiveSegment, BATCH_BYTES};
 use super::segment::IndexSegment;
 use super::shard::{be_slow, ShardSnapshot};
 use super::storage::SegmentStorage;
-use super::{Index, Indexes};
+use super::{IndexDefinition, StoreIndexes};
 use crate::args::Result;
 use crate::document::Document;
 use crate::guard;
 use crate::query::Query;
 use crate::schema::Schema;
-use crate::source::{Reader, SourceDocument};
+use crate::source_document::{DocumentReader, SourceDocument};
 use crate::wire::{RangeSpan, Statistics};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Txn, View};
+use rangekv_model::eval::{EvalContext, Txn, View};
 use rangekv_model::journal::Bounds;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::RangeId;
@@ -34,8 +34,8 @@ const FILTERED_SHARE_MIN: usize = 10;
 /// About the steps for each neighbour that a graph proposes.
 const NEIGHBOUR_STEPS: usize = 8;
 
-pub(crate) struct Corpus<'a> {
-    index: Arc<Index>,
+pub(crate) struct RangeCorpus<'a> {
+    index: Arc<IndexDefinition>,
     txn: &'a Txn<'a>,
     now_ms: u64,
     /// The keys that are asked for.
@@ -50,14 +50,14 @@ pub(crate) struct Corpus<'a> {
     ahead: BTreeSet<Bytes>,
 }
 
-impl<'a> Corpus<'a> {
+impl<'a> RangeCorpus<'a> {
     /// The documents within `asked`.
     pub fn new(
-        indexes: &Indexes,
-        index: Arc<Index>,
-        (context, txn): (&Context<'_>, &'a Txn<'a>),
+        indexes: &StoreIndexes,
+        index: Arc<IndexDefinition>,
+        (context, txn): (&EvalContext<'_>, &'a Txn<'a>),
         asked: Bounds,
-    ) -> Corpus<'a> {
+    ) -> RangeCorpus<'a> {
         let range = (
             Bytes::copy_from_slice(context.start),
             Bytes::copy_from_slice(context.end),
@@ -69,7 +69,7 @@ impl<'a> Corpus<'a> {
         });
         let version = indexes.version(&index, &range, txn);
         ahead.extend(version.iter().flat_map(|it| it.unsettled.iter().cloned()));
-        Corpus {
+        RangeCorpus {
             index,
             txn,
             now_ms: context.now_ms,
@@ -83,14 +83,14 @@ impl<'a> Corpus<'a> {
 
     /// The documents of another range of this store. `None` unless `span` is that whole range, and its shard is right about all keys:
     /// the evaluation's view shows only its own range.
-    pub fn of_other(&self, indexes: &Indexes, span: RangeSpan) -> Option<Corpus<'a>> {
+    pub fn of_other(&self, indexes: &StoreIndexes, span: RangeSpan) -> Option<RangeCorpus<'a>> {
         let (range, bounds, mut version) = (RangeId(span.range), (span.start, span.end), None);
         let is_current = indexes.journals.read_under_lease(range, &mut |led| {
             if self.index.clip(led) == bounds {
                 version = indexes.version(&self.index, led, self.txn);
             }
         });
-        Some(Corpus {
+        Some(RangeCorpus {
             version: Some(version.filter(|it| is_current && it.unsettled.is_empty())?),
             index: self.index.clone(),
             bounds,
@@ -107,12 +107,12 @@ impl<'a> Corpus<'a> {
     }
 
     /// Reads the state from which a key's document comes.
-    fn reader(&self, key: &[u8]) -> Reader<'_> {
+    fn reader(&self, key: &[u8]) -> DocumentReader<'_> {
         let view: &dyn View = match &self.version {
             Some(version) if !self.ahead.contains(key) => &*version.state,
             _ => self.txn,
         };
-        Reader {
+        DocumentReader {
             view,
             schema: &self.index.schema,
             now_ms: self.now_ms,

@@ -1,7 +1,7 @@
 //! The HNSW graph of one field in one segment. It only proposes neighbours: the caller computes their distances again.
 
 use super::bitset::Bitset;
-use super::storage::{Reservation, SegmentStorage};
+use super::storage::{SegmentStorage, StorageReservation};
 use crate::args::Result;
 use crate::guard;
 use crate::vector::{DistanceMetric, VectorField};
@@ -17,7 +17,7 @@ const ADD_STEPS: u64 = 2_000;
 pub(super) struct HnswGraph {
     /// Its keys are the ids of the documents.
     index: usearch::Index,
-    reservation: Reservation,
+    reservation: StorageReservation,
 }
 
 fn failure(why: impl std::fmt::Display) -> String {
@@ -33,7 +33,7 @@ impl HnswGraph {
     ) -> Result<HnswGraph> {
         let hnsw = field.hnsw.ok_or_else(|| failure("the field is FLAT"))?;
         let count = vector_bytes / 4 / field.dimensions;
-        let mut reservation = Reservation::new(storage);
+        let mut reservation = StorageReservation::new(storage);
         // The library keeps a copy of each vector.
         reservation.add_memory(vector_bytes + count * (8 * hnsw.m + 64))?;
         let options = IndexOptions {

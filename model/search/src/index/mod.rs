@@ -14,12 +14,12 @@ use crate::args::Result;
 use crate::document::Document;
 use crate::guard;
 use crate::schema::Schema;
-use crate::source::Reader;
+use crate::source_document::DocumentReader;
 use bytes::Bytes;
 use contents::MergeKind;
 use parking_lot::Mutex;
 use rangekv_model::eval::Txn;
-use rangekv_model::journal::{Bounds, Journals};
+use rangekv_model::journal::{Bounds, JournalSource};
 use rangekv_model_redis::documents::KeyPrefixes;
 use rangekv_model_redis::layout::keys::{self, Database};
 use shard::{be_slow, IndexShard, ShardSnapshot};
@@ -39,8 +39,8 @@ type Definition = Vec<Bytes>;
 /// The search indexes of a store, with their shards. Its driver calls [`refresh`](Self::refresh), [`merge`](Self::merge) and
 /// [`build_graphs`](Self::build_graphs) on a thread each, and the coordinator's `follow_catalogs` now and then. Answers are right
 /// without these calls.
-pub struct Indexes {
-    journals: Box<dyn Journals>,
+pub struct StoreIndexes {
+    journals: Box<dyn JournalSource>,
     storage: Arc<SegmentStorage>,
     /// Each query takes this lock, so no shard is made, locked or freed under it.
     known: Mutex<BTreeMap<(Database, Definition), IndexShards>>,
@@ -53,12 +53,12 @@ pub struct Indexes {
 }
 
 struct IndexShards {
-    index: Arc<Index>,
+    index: Arc<IndexDefinition>,
     shards: BTreeMap<Bounds, Arc<IndexShard>>,
 }
 
 /// A definition in its database.
-pub(crate) struct Index {
+pub(crate) struct IndexDefinition {
     pub schema: Schema,
     db: Database,
     /// That of `db`.
@@ -66,7 +66,7 @@ pub(crate) struct Index {
     prefixes: KeyPrefixes,
 }
 
-impl Index {
+impl IndexDefinition {
     /// The key's metadata record, if `record` belongs to a key with one of the prefixes.
     pub fn lock_key<'k>(&self, record: &'k [u8]) -> Option<&'k [u8]> {
         let is_wanted = self.prefixes.has(record);
@@ -76,7 +76,7 @@ impl Index {
     /// Calls `visit` with each key within `bounds` that has one of the prefixes, and its document, until that returns `None`.
     fn scan(
         &self,
-        reader: Reader<'_>,
+        reader: DocumentReader<'_>,
         bounds: &Bounds,
         visit: &mut dyn FnMut(&Bytes, Option<Document>) -> Option<()>,
     ) -> Option<()> {
@@ -100,14 +100,14 @@ impl Index {
     }
 }
 
-impl Indexes {
+impl StoreIndexes {
     /// Shards may take `memory_bytes` in all, and have their files in `directory`. Without one, they lie in memory only.
     pub fn new(
-        journals: Box<dyn Journals>,
+        journals: Box<dyn JournalSource>,
         directory: Option<PathBuf>,
         memory_bytes: usize,
-    ) -> Indexes {
-        Indexes {
+    ) -> StoreIndexes {
+        StoreIndexes {
             journals,
             storage: SegmentStorage::new(directory, memory_bytes),
             known: Mutex::default(),
@@ -270,14 +270,14 @@ impl Indexes {
     }
 
     /// The index with this definition. It is known from now on.
-    pub(crate) fn index(&self, db: Database, definition: &[Bytes]) -> Result<Arc<Index>> {
+    pub(crate) fn index(&self, db: Database, definition: &[Bytes]) -> Result<Arc<IndexDefinition>> {
         if let Some(known) = self.known.lock().get(&(db, definition.to_vec())) {
             return Ok(known.index.clone());
         }
         // The arguments share the memory of their request.
         let definition = Vec::from_iter(definition.iter().map(|it| Bytes::copy_from_slice(it)));
         let schema = Schema::parse(&definition)?;
-        let index = Arc::new(Index {
+        let index = Arc::new(IndexDefinition {
             prefixes: KeyPrefixes::new(db, &schema.prefixes),
             schema,
             db,
@@ -295,7 +295,7 @@ impl Indexes {
     /// See [`IndexShard::version`].
     fn version(
         &self,
-        index: &Arc<Index>,
+        index: &Arc<IndexDefinition>,
         bounds: &Bounds,
         txn: &Txn<'_>,
     ) -> Option<Arc<ShardSnapshot>> {
@@ -309,7 +309,11 @@ impl Indexes {
     }
 
     /// The database's other indexes that have no shard with keys of this range. They can share the pass that lists them.
-    fn new_beside(&self, index: &Arc<Index>, bounds: &Bounds) -> Vec<Arc<Index>> {
+    fn new_beside(
+        &self,
+        index: &Arc<IndexDefinition>,
+        bounds: &Bounds,
+    ) -> Vec<Arc<IndexDefinition>> {
         let (start, end) = index.clip(bounds);
         let overlaps = |it: &Bounds| it.0 < end && (it.1.is_empty() || start < it.1);
         let known = self.known.lock();
@@ -322,7 +326,7 @@ impl Indexes {
     /// `None` if the index was dropped. If the shard is missing, it calls `before_new` and makes it.
     fn shard(
         &self,
-        index: &Arc<Index>,
+        index: &Arc<IndexDefinition>,
         bounds: &Bounds,
         before_new: &dyn Fn(),
     ) -> Option<Arc<IndexShard>> {
@@ -336,7 +340,7 @@ impl Indexes {
 
     fn add_shard(
         &self,
-        index: &Arc<Index>,
+        index: &Arc<IndexDefinition>,
         bounds: &Bounds,
         earlier: &[Arc<IndexShard>],
     ) -> Option<Arc<IndexShard>> {
@@ -349,7 +353,11 @@ impl Indexes {
     }
 
     /// `None` if the index was dropped.
-    fn with<T>(&self, index: &Arc<Index>, work: impl FnOnce(&mut IndexShards) -> T) -> Option<T> {
+    fn with<T>(
+        &self,
+        index: &Arc<IndexDefinition>,
+        work: impl FnOnce(&mut IndexShards) -> T,
+    ) -> Option<T> {
         let mut known = self.known.lock();
         let found = known.values_mut().find(|it| Arc::ptr_eq(&it.index, index));
         found.map(work)

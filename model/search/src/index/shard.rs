@@ -10,15 +10,15 @@
 //! - Nobody waits for a shard's lock while holding another's.
 
 use super::contents::{MergeKind, ShardContents, BATCH_BYTES};
-use super::{Index, Indexes};
+use super::{IndexDefinition, StoreIndexes};
 use crate::args::Result;
 use crate::document::Document;
 use crate::guard;
-use crate::source::Reader;
+use crate::source_document::DocumentReader;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rangekv_model::eval::{Txn, View};
-use rangekv_model::journal::{lock_key_bytes, Bounds, Journal, JournalFilter};
+use rangekv_model::journal::{lock_key_bytes, Bounds, JournalFilter, WrittenKeysJournal};
 use rangekv_model::{memory, time_budget};
 use rangekv_model_redis::documents::KeyPrefixes;
 use std::cmp::Reverse;
@@ -56,20 +56,20 @@ const SHORT_PAUSE_TICKS: u32 = 30;
 const LONG_PAUSE_TICKS: u32 = 600;
 
 pub(crate) struct IndexShard {
-    pub(super) index: Arc<Index>,
+    pub(super) index: Arc<IndexDefinition>,
     /// Those of its range.
     pub(super) bounds: Bounds,
     /// Its index or its range is gone, so background work stops.
     pub(super) is_dropped: AtomicBool,
     /// It has caught up with its range since it was last built from nothing.
     pub(super) is_built: AtomicBool,
-    state: Mutex<Option<State>>,
+    state: Mutex<Option<ShardState>>,
     /// Each stays until its job has succeeded.
     failures: Mutex<BTreeMap<ShardJob, ShardJobFailure>>,
 }
 
-struct State {
-    journal: Box<dyn Journal>,
+struct ShardState {
+    journal: Box<dyn WrittenKeysJournal>,
     contents: ShardContents,
     /// The end of the range, whose keys are still to be listed. It is empty after a build.
     unlisted: Bounds,
@@ -119,8 +119,8 @@ pub(crate) fn be_slow(txn: &Txn<'_>) {
 impl IndexShard {
     /// After a split or a merge, it takes over what the `earlier` shards of its index have of its keys. They are in key order.
     pub(super) fn new(
-        indexes: &Indexes,
-        index: Arc<Index>,
+        indexes: &StoreIndexes,
+        index: Arc<IndexDefinition>,
         bounds: Bounds,
         earlier: &[Arc<IndexShard>],
     ) -> IndexShard {
@@ -141,7 +141,11 @@ impl IndexShard {
     }
 
     /// Builds or refreshes it for a query. `None` = there is no space for it, the range has changed, or writes keep it from being built.
-    pub(super) fn version(&self, indexes: &Indexes, txn: &Txn<'_>) -> Option<Arc<ShardSnapshot>> {
+    pub(super) fn version(
+        &self,
+        indexes: &StoreIndexes,
+        txn: &Txn<'_>,
+    ) -> Option<Arc<ShardSnapshot>> {
         let (mut reached, mut stalls) = (None, 0);
         while !self.is_paused(ShardJob::Store) {
             let mut state = self.state.try_lock().unwrap_or_else(|| {
@@ -170,7 +174,7 @@ impl IndexShard {
     }
 
     /// Reads one batch in the background, unless a query is doing so. Returns whether there are more.
-    pub(super) fn refresh(&self, indexes: &Indexes) -> bool {
+    pub(super) fn refresh(&self, indexes: &StoreIndexes) -> bool {
         let Some(mut state) = self.state.try_lock() else {
             return false;
         };
@@ -185,15 +189,15 @@ impl IndexShard {
     }
 
     /// Carries out one merge, without holding the lock meanwhile. Returns whether one was due.
-    pub(super) fn merge(&self, indexes: &Indexes, kind: MergeKind) -> bool {
+    pub(super) fn merge(&self, indexes: &StoreIndexes, kind: MergeKind) -> bool {
         let job = match kind {
             MergeKind::Postings => ShardJob::Merge,
             MergeKind::Graphs => ShardJob::Graphs,
         };
         let schema = &self.index.schema;
         self.run(job, || {
-            let next = |state: &State| state.contents.next_merge(schema, kind);
-            let is_due = |state: &&State| {
+            let next = |state: &ShardState| state.contents.next_merge(schema, kind);
+            let is_due = |state: &&ShardState| {
                 self.is_built.load(Relaxed) || state.contents.segments.len() >= BUILD_SEGMENTS
             };
             let Some(merge) = self.wait().as_ref().filter(is_due).and_then(next) else {
@@ -257,7 +261,7 @@ impl IndexShard {
     }
 
     /// Takes the lock. A query still ends at its `TIMEOUT`, or when it is cancelled.
-    fn wait(&self) -> MutexGuard<'_, Option<State>> {
+    fn wait(&self) -> MutexGuard<'_, Option<ShardState>> {
         loop {
             match self.state.try_lock_for(WAIT.0) {
                 Some(state) => return state,
@@ -267,10 +271,10 @@ impl IndexShard {
     }
 
     /// A state without documents. `None` if the range has changed.
-    fn open(&self, indexes: &Indexes) -> Option<State> {
+    fn open(&self, indexes: &StoreIndexes) -> Option<ShardState> {
         let index = self.index.clone();
         let filter: JournalFilter = Box::new(move |record| index.lock_key(record));
-        Some(State {
+        Some(ShardState {
             journal: indexes.journals.open(&self.bounds, filter)?,
             contents: ShardContents::default(),
             unlisted: self.index.clip(&self.bounds),
@@ -279,7 +283,11 @@ impl IndexShard {
     }
 
     /// The state, which begins anew if its journal is lost.
-    fn usable<'s>(&self, indexes: &Indexes, state: &'s mut Option<State>) -> Option<&'s mut State> {
+    fn usable<'s>(
+        &self,
+        indexes: &StoreIndexes,
+        state: &'s mut Option<ShardState>,
+    ) -> Option<&'s mut ShardState> {
         if self.is_paused(ShardJob::Store) {
             return None;
         }
@@ -291,7 +299,7 @@ impl IndexShard {
     }
 
     /// Lists and reads one batch.
-    fn advance(&self, indexes: &Indexes, locked: &mut Option<State>) -> RefreshStatus {
+    fn advance(&self, indexes: &StoreIndexes, locked: &mut Option<ShardState>) -> RefreshStatus {
         let Some(state) = self.usable(indexes, locked) else {
             return RefreshStatus::Unavailable;
         };
@@ -313,7 +321,7 @@ impl IndexShard {
 
     /// Adds the next keys of the range to the journal. Other shards of the range that have come equally far share the pass.
     /// It stops where the next shard ahead stands, so that they go on together.
-    fn list(&self, indexes: &Indexes, state: &mut State) {
+    fn list(&self, indexes: &StoreIndexes, state: &mut ShardState) {
         let (others, mut sharing) = (indexes.of_range(self.index.db, &self.bounds), Vec::new());
         let mut end = state.unlisted.1.clone();
         for shard in &others {
@@ -347,7 +355,7 @@ impl IndexShard {
             let span = (state.unlisted.0.clone(), end.clone());
             let (keys, next) = prefixes.page(&*snapshot, &span, &guard::spend);
             guard::spend((keys.len() * sharing.len() / 16) as u64);
-            let keys_of = |index: &Index| {
+            let keys_of = |index: &IndexDefinition| {
                 Vec::from_iter(keys.iter().filter(|it| index.prefixes.has(it)).cloned())
             };
             state.add(keys_of(&self.index), &next);
@@ -365,7 +373,7 @@ impl IndexShard {
     }
 
     /// Moves a batch of keys from the journal to the contents. An error means that there is no space for them.
-    fn read(&self, indexes: &Indexes, state: &mut State) -> Result<RefreshStatus> {
+    fn read(&self, indexes: &StoreIndexes, state: &mut ShardState) -> Result<RefreshStatus> {
         let Some(mut changes) = state.journal.changes(BATCH_KEYS) else {
             return Ok(RefreshStatus::Unavailable);
         };
@@ -374,7 +382,7 @@ impl IndexShard {
         }
         let schema = &self.index.schema;
         // Each query decides by its own time what has expired.
-        let reader = Reader {
+        let reader = DocumentReader {
             view: &*changes.state,
             schema,
             now_ms: 0,
@@ -413,7 +421,7 @@ impl IndexShard {
     }
 }
 
-impl State {
+impl ShardState {
     fn is_listed(&self) -> bool {
         self.unlisted.0 >= self.unlisted.1
     }

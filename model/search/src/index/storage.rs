@@ -37,7 +37,7 @@ pub(crate) struct SegmentStorage {
 }
 
 /// A part of the storage, until it is dropped.
-pub(super) struct Reservation {
+pub(super) struct StorageReservation {
     storage: Arc<SegmentStorage>,
     pub memory_bytes: usize,
     disk_bytes: usize,
@@ -47,7 +47,7 @@ pub(super) struct Reservation {
 pub(super) struct SegmentOutput {
     buffer: Vec<u8>,
     file: Option<File>,
-    reservation: Reservation,
+    reservation: StorageReservation,
 }
 
 impl SegmentStorage {
@@ -61,9 +61,9 @@ impl SegmentStorage {
     }
 }
 
-impl Reservation {
-    pub fn new(storage: &Arc<SegmentStorage>) -> Reservation {
-        Reservation {
+impl StorageReservation {
+    pub fn new(storage: &Arc<SegmentStorage>) -> StorageReservation {
+        StorageReservation {
             storage: storage.clone(),
             memory_bytes: 0,
             disk_bytes: 0,
@@ -81,7 +81,7 @@ impl Reservation {
     }
 }
 
-impl Drop for Reservation {
+impl Drop for StorageReservation {
     fn drop(&mut self) {
         let (storage, files) = (&self.storage, usize::from(self.disk_bytes > 0));
         storage.memory_bytes.fetch_sub(self.memory_bytes, Relaxed);
@@ -99,7 +99,7 @@ impl SegmentOutput {
         SegmentOutput {
             buffer: Vec::new(),
             file: None,
-            reservation: Reservation::new(storage),
+            reservation: StorageReservation::new(storage),
         }
     }
 
@@ -152,7 +152,7 @@ impl SegmentOutput {
     }
 
     #[allow(unsafe_code)]
-    pub fn finish(mut self) -> Result<(Bytes, Reservation)> {
+    pub fn finish(mut self) -> Result<(Bytes, StorageReservation)> {
         // Half of the memory is left to what can't lie in a file.
         let storage = &self.reservation.storage;
         if self.file.is_some()

@@ -1,11 +1,11 @@
 //! Reads the parts of a query in braces and brackets: tags, ranges, circles, vectors and attributes.
 
-use super::parse::{charge, Parser};
+use super::parse::{charge, QueryParser};
 use super::{KnnClause, QueryNode, QueryVector};
 use crate::args::{float, number, quoted, upper, Result};
 use crate::document::is_place;
 use crate::schema::FieldKind;
-use crate::text::{lower, unescape, word_bytes, Pattern};
+use crate::tokenizer::{lower, unescape, word_bytes, TermPattern};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -50,7 +50,7 @@ pub(crate) fn circle(field: usize, words: [&[u8]; 4]) -> Result<QueryNode> {
     })
 }
 
-impl<'a> Parser<'a> {
+impl<'a> QueryParser<'a> {
     /// What follows `@name`, unless that is a text. Then it has taken only the colon.
     pub fn condition(&mut self, name: &[u8]) -> Result<Option<QueryNode>> {
         let mut operators = ["==", "!=", "<=", ">=", "<", ">"].into_iter();
@@ -152,13 +152,13 @@ impl<'a> Parser<'a> {
             charge(0);
             self.rest = self.rest.trim_ascii_start();
             if let Some(pattern) = self.wildcard()? {
-                patterns.push(Pattern::Glob(fold(pattern)));
+                patterns.push(TermPattern::Glob(fold(pattern)));
             } else {
-                match self.tag().map(|(tag, stars)| Pattern::with_stars(fold(tag.trim_ascii()), stars))? {
-                    Pattern::Exact(tag) if tag.is_empty() && !takes_empty => {
+                match self.tag().map(|(tag, stars)| TermPattern::with_stars(fold(tag.trim_ascii()), stars))? {
+                    TermPattern::Exact(tag) if tag.is_empty() && !takes_empty => {
                         return Err(self.error("Use `INDEXEMPTY` in field creation in order to index and query for empty strings"))
                     }
-                    Pattern::Exact(tag) => _ = exact.insert(tag),
+                    TermPattern::Exact(tag) => _ = exact.insert(tag),
                     pattern => patterns.push(pattern),
                 }
             }

@@ -12,7 +12,7 @@ use crate::index::segment::dictionary::has_stems;
 use crate::index::segment::postings::{Posting, Postings};
 use crate::index::segment::IndexSegment;
 use crate::schema::{FieldKind, Schema};
-use crate::text::Pattern;
+use crate::tokenizer::TermPattern;
 use crate::wire::Statistics;
 use rangekv_model::memory;
 use rangekv_model_redis::layout::keys::score_bytes;
@@ -30,14 +30,14 @@ pub(crate) struct PreparedQuery<'a> {
 
 /// A query in one segment.
 #[derive(Clone, Copy)]
-pub(crate) struct Evaluator<'a> {
+pub(crate) struct SegmentEvaluator<'a> {
     prepared: &'a PreparedQuery<'a>,
     pub segment: &'a IndexSegment,
     /// `None` if no document is deleted.
     live: Option<&'a Bitset>,
 }
 
-struct Scores {
+struct ScoreAccumulator {
     /// By id.
     sums: Vec<f64>,
     /// By id, those of one term. All are 0 between terms.
@@ -59,7 +59,9 @@ impl<'a> PreparedQuery<'a> {
         let prepare = |(number, term): (usize, &Term)| {
             guard::spend(2);
             let is_in_stem = match (&term.pattern, &term.stem) {
-                (Pattern::Exact(word), Some(stem)) => schema.language.stem(word)[..] == stem[..],
+                (TermPattern::Exact(word), Some(stem)) => {
+                    schema.language.stem(word)[..] == stem[..]
+                }
                 _ => false,
             };
             (TermScorer::new(scorer, statistics, number), is_in_stem)
@@ -101,11 +103,11 @@ fn turn(node: &QueryNode) -> u8 {
     }
 }
 
-impl<'a> Evaluator<'a> {
+impl<'a> SegmentEvaluator<'a> {
     pub fn new(prepared: &'a PreparedQuery<'a>, documents: &'a LiveSegment) -> Self {
         let segment = &*documents.segment;
         let live = (documents.count < segment.count() as usize).then_some(&*documents.live);
-        Evaluator {
+        SegmentEvaluator {
             prepared,
             segment,
             live,
@@ -125,7 +127,7 @@ impl<'a> Evaluator<'a> {
         let has_sums =
             is_scored && scorer != Scorer::Document && (ranks_tags || !query.terms.is_empty());
         guard::allocate(query.terms.len() * size_of::<Option<usize>>());
-        let mut scores = has_sums.then(|| Scores {
+        let mut scores = has_sums.then(|| ScoreAccumulator {
             sums: self.zeros(),
             frequencies: self.zeros(),
             weight: 1.0,
@@ -171,7 +173,12 @@ impl<'a> Evaluator<'a> {
     }
 
     /// The matches among `within`. It adds to the scores of these documents, and of no others.
-    fn matches(self, node: &QueryNode, within: &Bitset, mut scores: Option<&mut Scores>) -> Bitset {
+    fn matches(
+        self,
+        node: &QueryNode,
+        within: &Bitset,
+        mut scores: Option<&mut ScoreAccumulator>,
+    ) -> Bitset {
         if within.is_empty() {
             return self.none();
         }
@@ -264,7 +271,7 @@ impl<'a> Evaluator<'a> {
         self,
         children: &[QueryNode],
         within: &Bitset,
-        mut scores: Option<&mut Scores>,
+        mut scores: Option<&mut ScoreAccumulator>,
     ) -> Bitset {
         let (mut children, mut found) = (Vec::from_iter(children), self.none().or(within));
         children.sort_by_key(|it| turn(it));
@@ -286,7 +293,12 @@ impl<'a> Evaluator<'a> {
     }
 
     /// A union of which only the best child counts.
-    fn best(self, children: &[QueryNode], within: &Bitset, scores: &mut Scores) -> Bitset {
+    fn best(
+        self,
+        children: &[QueryNode],
+        within: &Bitset,
+        scores: &mut ScoreAccumulator,
+    ) -> Bitset {
         let outer = std::mem::replace(&mut scores.sums, self.zeros());
         let (mut best, mut found) = (self.zeros(), self.none());
         for child in children {
@@ -333,7 +345,7 @@ impl<'a> Evaluator<'a> {
         lists
     }
 
-    fn term(self, number: usize, within: &Bitset, scores: Option<&mut Scores>) -> Bitset {
+    fn term(self, number: usize, within: &Bitset, scores: Option<&mut ScoreAccumulator>) -> Bitset {
         let lists = self.lists(number, &self.prepared.query.terms[number].fields);
         let Some(scores) = scores else {
             return self.union(lists.iter().map(|it| it.1)).and(within);

@@ -3,13 +3,13 @@
 use super::parse::charge;
 use super::{Query, QueryNode, Term};
 use crate::schema::Schema;
-use crate::text::Pattern;
+use crate::tokenizer::TermPattern;
 use std::borrow::Cow;
 use std::ops::Bound;
 use std::sync::Arc;
 
 pub(crate) fn explain(query: &Query, schema: &Schema) -> String {
-    let mut printer = Printer {
+    let mut printer = ExplainPrinter {
         query,
         schema,
         text: String::new(),
@@ -30,7 +30,7 @@ pub(crate) fn explain(query: &Query, schema: &Schema) -> String {
     printer.text
 }
 
-struct Printer<'a> {
+struct ExplainPrinter<'a> {
     query: &'a Query,
     schema: &'a Schema,
     text: String,
@@ -44,14 +44,14 @@ fn shown(word: &[u8]) -> Cow<'_, str> {
     }
 }
 
-fn shown_pattern(pattern: &Pattern) -> String {
+fn shown_pattern(pattern: &TermPattern) -> String {
     match pattern {
-        Pattern::Exact(word) => shown(word).into(),
-        Pattern::Prefix(word) => format!("PREFIX{{{}*}}", shown(word)),
-        Pattern::Suffix(word) => format!("SUFFIX{{*{}}}", shown(word)),
-        Pattern::Infix(word) => format!("INFIX{{*{}*}}", shown(word)),
-        Pattern::Glob(word) => format!("WILDCARD{{{}}}", shown(word)),
-        Pattern::Fuzzy(word, _) => format!("FUZZY{{{word}}}"),
+        TermPattern::Exact(word) => shown(word).into(),
+        TermPattern::Prefix(word) => format!("PREFIX{{{}*}}", shown(word)),
+        TermPattern::Suffix(word) => format!("SUFFIX{{*{}}}", shown(word)),
+        TermPattern::Infix(word) => format!("INFIX{{*{}*}}", shown(word)),
+        TermPattern::Glob(word) => format!("WILDCARD{{{}}}", shown(word)),
+        TermPattern::Fuzzy(word, _) => format!("FUZZY{{{word}}}"),
     }
 }
 
@@ -63,7 +63,7 @@ fn comparison(bound: Bound<f64>, infinity: f64) -> (f64, &'static str) {
     }
 }
 
-impl<'a> Printer<'a> {
+impl<'a> ExplainPrinter<'a> {
     fn node(&mut self, node: &QueryNode) {
         let (query, scope) = (self.query, self.scope(node));
         match node {

@@ -6,7 +6,7 @@ mod explain;
 mod parse;
 pub(crate) mod score;
 
-use crate::text::{Language, Pattern};
+use crate::tokenizer::{Language, TermPattern};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -18,7 +18,7 @@ pub(crate) use parse::parse;
 
 /// The options of a command that change how its query is read.
 #[derive(Default)]
-pub(crate) struct Options<'a> {
+pub(crate) struct QueryParseOptions<'a> {
     /// Names, each followed by its value.
     pub parameters: &'a [Bytes],
     /// 1 to 4.
@@ -65,7 +65,7 @@ pub(crate) enum QueryNode {
     Tags {
         field: usize,
         exact: BTreeSet<Vec<u8>>,
-        patterns: Vec<Pattern>,
+        patterns: Vec<TermPattern>,
     },
     Range {
         field: usize,
@@ -87,7 +87,7 @@ pub(crate) enum QueryNode {
 #[derive(Debug, Hash)]
 pub(crate) struct Term {
     pub fields: Arc<[usize]>,
-    pub pattern: Pattern,
+    pub pattern: TermPattern,
     /// Words with this stem match, too.
     pub stem: Option<Vec<u8>>,
 }

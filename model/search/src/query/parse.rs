@@ -19,11 +19,11 @@
 //! 5. `-`, which reaches up to the next `-`, `~` or phrase behind a blank.
 //! 6. `~`, which reaches up to the next `~` behind a blank.
 
-use super::{Options, Query, QueryNode, Term};
+use super::{Query, QueryNode, QueryParseOptions, Term};
 use crate::args::{number, quoted, unsupported, Result};
 use crate::guard::{self, look_up, spend};
 use crate::schema::{FieldKind, Schema};
-use crate::text::{self, lower, unescape, word_bytes, Pattern};
+use crate::tokenizer::{self, lower, unescape, word_bytes, TermPattern};
 use bytes::Bytes;
 use rangekv_model::memory::make;
 use std::sync::Arc;
@@ -34,9 +34,9 @@ const DEPTH_MAX: usize = 150;
 /// `None` = only stop words.
 type QueryParseResult = Result<Option<QueryNode>>;
 
-pub(super) struct Parser<'a> {
+pub(super) struct QueryParser<'a> {
     pub schema: &'a Schema,
-    pub options: &'a Options<'a>,
+    pub options: &'a QueryParseOptions<'a>,
     pub query: Query,
     whole: &'a [u8],
     pub rest: &'a [u8],
@@ -45,7 +45,11 @@ pub(super) struct Parser<'a> {
     depth: usize,
 }
 
-pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Result<Query> {
+pub(crate) fn parse(
+    text: &[u8],
+    schema: &Schema,
+    options: &QueryParseOptions<'_>,
+) -> Result<Query> {
     charge(text.len());
     let is_searched = |number: &usize| {
         let field = &schema.fields[*number];
@@ -61,7 +65,7 @@ pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Resu
         probes: Vec::new(),
         nearest: None,
     };
-    let mut parser = Parser {
+    let mut parser = QueryParser {
         schema,
         options,
         fields: query.fields.clone(),
@@ -135,7 +139,7 @@ fn join(mut children: Vec<QueryNode>, many: fn(Vec<QueryNode>) -> QueryNode) -> 
     }
 }
 
-impl<'a> Parser<'a> {
+impl<'a> QueryParser<'a> {
     pub fn error(&self, why: &str) -> String {
         let offset = self.whole.len() - self.rest.len();
         format!(
@@ -168,7 +172,7 @@ impl<'a> Parser<'a> {
     /// Whether an apostrophe here may begin a phrase. Otherwise it is punctuation, as in `what's`.
     fn may_quote(&self) -> bool {
         let before = self.whole[..self.whole.len() - self.rest.len()].last();
-        self.options.dialect > 1 && !before.is_some_and(|byte| text::is_in_word(*byte))
+        self.options.dialect > 1 && !before.is_some_and(|byte| tokenizer::is_in_word(*byte))
     }
 
     /// Takes `token` if it comes next, behind blanks.
@@ -380,7 +384,7 @@ impl<'a> Parser<'a> {
             return self.expect(")").map(|()| Some(QueryNode::Missing(field)));
         }
         if let Some(pattern) = self.wildcard()? {
-            return Ok(self.term_node(Pattern::Glob(lower(pattern)), false));
+            return Ok(self.term_node(TermPattern::Glob(lower(pattern)), false));
         }
         if let Some(phrase) = self.in_quotes()? {
             return self.phrase(phrase);
@@ -400,13 +404,13 @@ impl<'a> Parser<'a> {
             if has_star_before || !self.take_adjacent(&"%".repeat(distance)) {
                 return Err(self.error("% encloses one word"));
             }
-            let pattern = Pattern::Fuzzy(String::from_utf8_lossy(&word).into(), distance);
+            let pattern = TermPattern::Fuzzy(String::from_utf8_lossy(&word).into(), distance);
             return Ok(self.term_node(pattern, false));
         }
         let stars = (has_star_before, self.take_adjacent("*"));
-        Ok(match Pattern::with_stars(word, stars) {
+        Ok(match TermPattern::with_stars(word, stars) {
             // As in Redis, no value of a parameter removes its condition from the query.
-            Pattern::Exact(word) if !is_parameter && self.is_stop_word(&word) => None,
+            TermPattern::Exact(word) if !is_parameter && self.is_stop_word(&word) => None,
             pattern => self.term_node(pattern, !self.options.is_verbatim),
         })
     }
@@ -433,14 +437,14 @@ impl<'a> Parser<'a> {
             if !self.fields.iter().any(takes_empty) {
                 return Err(self.error("Use `INDEXEMPTY` in field creation in order to index and query for empty strings"));
             }
-            return Ok(self.term_node(Pattern::Exact(Vec::new()), false));
+            return Ok(self.term_node(TermPattern::Exact(Vec::new()), false));
         }
         let schema = self.schema;
         let terms = Vec::from_iter(
-            text::words(phrase)
+            tokenizer::words(phrase)
                 .inspect(|_| spend(1))
                 .filter(|word| !schema.stop_words.contains(&word[..]))
-                .map(|word| self.term(Pattern::Exact(word.into_owned()), false)),
+                .map(|word| self.term(TermPattern::Exact(word.into_owned()), false)),
         );
         Ok((!terms.is_empty()).then_some(QueryNode::Near {
             terms,
@@ -450,15 +454,15 @@ impl<'a> Parser<'a> {
     }
 
     /// A term as a node of its own.
-    fn term_node(&mut self, pattern: Pattern, is_stemmed: bool) -> Option<QueryNode> {
+    fn term_node(&mut self, pattern: TermPattern, is_stemmed: bool) -> Option<QueryNode> {
         Some(QueryNode::Term(self.term(pattern, is_stemmed)))
     }
 
-    fn term(&mut self, pattern: Pattern, is_stemmed: bool) -> usize {
+    fn term(&mut self, pattern: TermPattern, is_stemmed: bool) -> usize {
         make(2 * size_of::<Term>());
         let language = self.options.language.unwrap_or(self.schema.language);
         let stem = match &pattern {
-            Pattern::Exact(word) if is_stemmed => Some(language.stem(word).into_owned()),
+            TermPattern::Exact(word) if is_stemmed => Some(language.stem(word).into_owned()),
             _ => None,
         };
         self.query.terms.push(Term {

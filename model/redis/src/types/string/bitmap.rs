@@ -8,7 +8,7 @@ use super::STRING_BYTES_MAX;
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
-use crate::layout::text::{StoredString, StringEdit, CHUNK_BYTES};
+use crate::layout::strings::{StoredString, StringEdit, CHUNK_BYTES};
 use crate::number::{integer, parse_int};
 use crate::reply;
 use crate::types::arguments::{bounded, keyword};
@@ -180,7 +180,7 @@ pub(crate) fn bitpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// The operation of a `BITOP`.
 #[derive(Clone, Copy)]
-enum Operation {
+enum BitopOperator {
     /// A function of each source in turn.
     All(fn(u8, u8) -> u8),
     /// A function of the first source, and of the `OR` of the others.
@@ -190,21 +190,21 @@ enum Operation {
     One,
 }
 
-impl Operation {
-    fn parse(name: &[u8], sources: usize) -> Result<Operation, CommandError> {
+impl BitopOperator {
+    fn parse(name: &[u8], sources: usize) -> Result<BitopOperator, CommandError> {
         let of_several = |operation, error| match sources {
             1 => Err(CommandError::Of(error)),
-            _ => Ok(Operation::FirstAndOthers(operation)),
+            _ => Ok(BitopOperator::FirstAndOthers(operation)),
         };
         match &name.to_ascii_lowercase()[..] {
-            b"and" => Ok(Operation::All(|a, b| a & b)),
-            b"or" => Ok(Operation::All(|a, b| a | b)),
-            b"xor" => Ok(Operation::All(|a, b| a ^ b)),
+            b"and" => Ok(BitopOperator::All(|a, b| a & b)),
+            b"or" => Ok(BitopOperator::All(|a, b| a | b)),
+            b"xor" => Ok(BitopOperator::All(|a, b| a ^ b)),
             b"not" if sources > 1 => Err(CommandError::Of(
                 "ERR BITOP NOT must be called with a single source key.",
             )),
-            b"not" => Ok(Operation::Not),
-            b"one" => Ok(Operation::One),
+            b"not" => Ok(BitopOperator::Not),
+            b"one" => Ok(BitopOperator::One),
             b"diff" => of_several(
                 |a, b| a & !b,
                 "ERR BITOP DIFF must be called with at least two source keys.",
@@ -226,10 +226,12 @@ impl Operation {
         let or = |sum, other| combine(|a, b| a | b, sum, other);
         let first = parts.next().unwrap_or_default();
         match self {
-            Operation::All(all) => parts.fold(first, |sum, other| combine(all, sum, other)),
-            Operation::FirstAndOthers(both) => combine(both, first, parts.fold(Chunks::new(), or)),
-            Operation::Not => first,
-            Operation::One => {
+            BitopOperator::All(all) => parts.fold(first, |sum, other| combine(all, sum, other)),
+            BitopOperator::FirstAndOthers(both) => {
+                combine(both, first, parts.fold(Chunks::new(), or))
+            }
+            BitopOperator::Not => first,
+            BitopOperator::One => {
                 let (mut any, mut several) = (first, Chunks::new());
                 for part in parts {
                     several = or(several, combine(|a, b| a & b, part.clone(), any.clone()));
@@ -243,7 +245,7 @@ impl Operation {
 
 /// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key …`: the length of the result.
 pub(crate) fn bitop(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let operation = Operation::parse(&call.args[1], call.args.len() - 3)?;
+    let operation = BitopOperator::parse(&call.args[1], call.args.len() - 3)?;
     let keys: Vec<Bytes> = (3..call.args.len()).map(|at| call.key(at)).collect();
     let mut sources = Vec::with_capacity(keys.len());
     for key in &keys {
@@ -263,7 +265,7 @@ pub(crate) fn bitop(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let to = length.min(from + BITOP_STEP_BYTES as u64);
         let parts = sources.iter().map(|source| chunks(call, source, from, to));
         let mut result = operation.of(parts);
-        if matches!(operation, Operation::Not) {
+        if matches!(operation, BitopOperator::Not) {
             // Also of zeros that are stored nowhere.
             call.txn.spend((to - from) / BYTES_PER_STEP as u64);
             for start in (from..to).step_by(CHUNK_BYTES) {

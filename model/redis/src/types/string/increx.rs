@@ -2,11 +2,11 @@
 //!
 //! If the sum lies outside the bounds, nothing changes, not even the expiry. With `SATURATE`, the nearer bound is stored instead.
 
-use super::set_options::Expiry;
+use super::set_options::ExpiryOption;
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
-use crate::layout::text::StoredString;
+use crate::layout::strings::StoredString;
 use crate::layout::value::{self, TEXT};
 use crate::long_double::LongDouble;
 use crate::number::parse_int;
@@ -17,7 +17,7 @@ use bytes::Bytes;
 /// `INCREX key [BYINT n | BYFLOAT x] [LBOUND min] [UBOUND max] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]`:
 /// the new value, and what was added.
 pub(crate) fn increx(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let options = Options::parse(&call.args[2..])?;
+    let options = IncrexOptions::parse(&call.args[2..])?;
     match options.by {
         None => add(call, &options, 1),
         Some(IncrementAmount::Integer(by)) => add(call, &options, by),
@@ -32,22 +32,22 @@ enum IncrementAmount {
 }
 
 #[derive(Default)]
-struct Options<'a> {
+struct IncrexOptions<'a> {
     by: Option<IncrementAmount>,
     /// The bounds as typed. The kind of the increment says how to read them.
     lower: Option<&'a Bytes>,
     upper: Option<&'a Bytes>,
     saturates: bool,
-    expiry: Option<Expiry<'a>>,
+    expiry: Option<ExpiryOption<'a>>,
     persists: bool,
     /// `ENX`: an expiry that the key has already stays.
     keeps_expiry: bool,
 }
 
-impl<'a> Options<'a> {
+impl<'a> IncrexOptions<'a> {
     /// No option may be repeated.
     fn parse(args: &'a [Bytes]) -> Result<Self, CommandError> {
-        let mut options = Options::default();
+        let mut options = IncrexOptions::default();
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
             let mut value = || rest.next().ok_or(CommandError::Syntax);
@@ -71,14 +71,16 @@ impl<'a> Options<'a> {
                 b"saturate" if !options.saturates => options.saturates = true,
                 b"persist" if !has_expiry && !options.keeps_expiry => options.persists = true,
                 b"enx" if !options.persists && !options.keeps_expiry => options.keeps_expiry = true,
-                name if !has_expiry => options.expiry = Some(Expiry::parse(name, value().ok())?),
+                name if !has_expiry => {
+                    options.expiry = Some(ExpiryOption::parse(name, value().ok())?)
+                }
                 _ => return Err(CommandError::Syntax),
             }
         }
         Ok(options)
     }
 
-    fn bounds<N: Number>(&self) -> Result<(N, N), CommandError> {
+    fn bounds<N: IncrexNumber>(&self) -> Result<(N, N), CommandError> {
         let bound = |typed: Option<&Bytes>, default, error| match typed {
             Some(typed) => N::parse(typed).ok_or(CommandError::Of(error)),
             None => Ok(default),
@@ -94,7 +96,7 @@ impl<'a> Options<'a> {
 }
 
 /// The arithmetic that differs between `BYINT` and `BYFLOAT`.
-trait Number: Copy + PartialOrd {
+trait IncrexNumber: Copy + PartialOrd {
     const ZERO: Self;
     const EVENT: &'static str;
     /// The flags of the string's record.
@@ -114,7 +116,11 @@ trait Number: Copy + PartialOrd {
     fn add_to(self, reply: &mut ReplyWriter);
 }
 
-fn add<N: Number>(call: &mut CommandCall<'_, '_>, options: &Options<'_>, by: N) -> CommandResult {
+fn add<N: IncrexNumber>(
+    call: &mut CommandCall<'_, '_>,
+    options: &IncrexOptions<'_>,
+    by: N,
+) -> CommandResult {
     let (lower, upper) = options.bounds::<N>()?;
     if options.keeps_expiry && options.expiry.is_none() {
         return Err(CommandError::Of("ERR ENX flag requires an expiration"));
@@ -151,14 +157,14 @@ fn add<N: Number>(call: &mut CommandCall<'_, '_>, options: &Options<'_>, by: N) 
     Ok(answer)
 }
 
-fn answer<N: Number>(call: &CommandCall<'_, '_>, value: N, added: N) -> Bytes {
+fn answer<N: IncrexNumber>(call: &CommandCall<'_, '_>, value: N, added: N) -> Bytes {
     let mut reply = ReplyWriter::new(call.protocol);
     value.add_to(reply.array(2));
     added.add_to(&mut reply);
     reply.finish()
 }
 
-impl Number for i64 {
+impl IncrexNumber for i64 {
     const ZERO: Self = 0;
     const EVENT: &'static str = "incrby";
     const FLAGS: u8 = 0;
@@ -198,7 +204,7 @@ impl Number for i64 {
     }
 }
 
-impl Number for LongDouble {
+impl IncrexNumber for LongDouble {
     const ZERO: Self = LongDouble::ZERO;
     const EVENT: &'static str = "incrbyfloat";
     const FLAGS: u8 = TEXT;

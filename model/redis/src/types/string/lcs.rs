@@ -5,9 +5,9 @@
 
 use super::STRING_BYTES_MAX;
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::error::CommandError;
-use crate::layout::text::StoredString;
+use crate::layout::strings::StoredString;
 use crate::number::integer;
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
@@ -40,7 +40,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let b = call.read_string(&second).map_err(not_strings)?;
     let length = |text: &Option<StoredString<'_>>| text.as_ref().map_or(0, StoredString::len);
     parse_options(&call.args[3..])?;
-    let cells = LengthTable::cells(length(&a), length(&b))?;
+    let cells = LcsTable::cells(length(&a), length(&b))?;
     call.txn.spend((cells / CELLS_PER_STEP) as u64);
     let all = |text: Option<StoredString<'_>>| text.map_or(Vec::new(), |text| text.all(&*call.txn));
     compare(call.protocol, call.args, &all(a), &all(b))
@@ -51,17 +51,17 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `args` is the whole command, its name first; a missing key counts as an empty string. If
 /// one of the keys held something else than a string, the answer is
 /// [`CommandError::LcsNotStrings`] instead.
-pub fn lcs(protocol: Protocol, args: &[Bytes], a: &[u8], b: &[u8]) -> Bytes {
-    let reply = match LengthTable::cells(a.len() as u64, b.len() as u64) {
+pub fn lcs(protocol: RespVersion, args: &[Bytes], a: &[u8], b: &[u8]) -> Bytes {
+    let reply = match LcsTable::cells(a.len() as u64, b.len() as u64) {
         Ok(cells) if cells > CROSS_RANGE_CELLS_MAX => Err(TOO_LONG_ACROSS_RANGES),
         _ => compare(protocol, args, a, b),
     };
     reply.unwrap_or_else(|error| error.to_reply())
 }
 
-fn compare(protocol: Protocol, args: &[Bytes], a: &[u8], b: &[u8]) -> CommandResult {
+fn compare(protocol: RespVersion, args: &[Bytes], a: &[u8], b: &[u8]) -> CommandResult {
     let options = parse_options(args.get(3..).unwrap_or_default())?;
-    let table = LengthTable::fill(a, b)?;
+    let table = LcsTable::fill(a, b)?;
     if options.indexes {
         return Ok(reply_matches(protocol, &options, &table, a, b));
     }
@@ -97,9 +97,9 @@ fn parse_options(args: &[Bytes]) -> Result<LcsOptions, CommandError> {
 }
 
 fn reply_matches(
-    protocol: Protocol,
+    protocol: RespVersion,
     options: &LcsOptions,
-    table: &LengthTable,
+    table: &LcsTable,
     a: &[u8],
     b: &[u8],
 ) -> Bytes {
@@ -127,12 +127,12 @@ fn reply_matches(
 }
 
 /// The lengths of the longest common subsequences of all pairs of prefixes, row by row.
-struct LengthTable {
+struct LcsTable {
     lengths: Vec<u32>,
     width: usize,
 }
 
-impl LengthTable {
+impl LcsTable {
     /// The number of lengths in the table for strings of `a` and `b` bytes, or an error if the
     /// table would be too large.
     fn cells(a: u64, b: u64) -> Result<usize, CommandError> {
@@ -145,7 +145,7 @@ impl LengthTable {
         Ok(cells as usize)
     }
 
-    fn fill(a: &[u8], b: &[u8]) -> Result<LengthTable, CommandError> {
+    fn fill(a: &[u8], b: &[u8]) -> Result<LcsTable, CommandError> {
         let width = b.len() + 1;
         let cells = Self::cells(a.len() as u64, b.len() as u64)?;
         make(cells * size_of::<u32>());
@@ -160,7 +160,7 @@ impl LengthTable {
                 };
             }
         }
-        Ok(LengthTable { lengths, width })
+        Ok(LcsTable { lengths, width })
     }
 
     /// The length for the whole strings.
@@ -195,7 +195,7 @@ mod tests {
             .split_whitespace()
             .map(|arg| arg.to_owned().into())
             .collect();
-        let reply = lcs(Protocol::Resp2, &args, a.as_bytes(), b.as_bytes());
+        let reply = lcs(RespVersion::Resp2, &args, a.as_bytes(), b.as_bytes());
         String::from_utf8_lossy(&reply).replace("\r\n", " ")
     }
 

@@ -4,7 +4,7 @@
 
 pub(crate) mod bitfield;
 pub(crate) mod bitmap;
-pub(crate) mod compare;
+pub(crate) mod conditional;
 pub(crate) mod counter;
 pub(crate) mod increx;
 pub mod lcs;
@@ -13,15 +13,15 @@ pub(crate) mod set_options;
 pub(crate) mod string_edit;
 pub(super) mod string_type;
 
-use super::generic::expire::{self, ExpiryUnit, TimeOrigin};
+use super::generic::expire::{self, ExpiryOrigin, ExpiryUnit};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
-use crate::layout::text::StoredString;
+use crate::layout::strings::StoredString;
 use crate::layout::value::ValueKind;
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
-use set_options::{Condition, SetCommandKind, SetOptions};
+use set_options::{SetCommandKind, SetCondition, SetOptions};
 
 /// The longest string, in bytes, as Redis's default for `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;
@@ -96,9 +96,9 @@ pub(crate) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     let holds = match options.condition {
         None => true,
-        Some(Condition::Absent) => call.read(&key).is_none(),
-        Some(Condition::Present) => call.read(&key).is_some(),
-        Some(Condition::Compared(comparison)) => {
+        Some(SetCondition::Absent) => call.read(&key).is_none(),
+        Some(SetCondition::Present) => call.read(&key).is_some(),
+        Some(SetCondition::Compared(comparison)) => {
             let text = call.read_string(&key)?;
             comparison.holds(call.txn, text.as_ref(), options.compared_with)?
         }
@@ -164,9 +164,9 @@ pub(crate) fn setnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `SETEX key seconds value`, `PSETEX key milliseconds value`.
 pub(crate) fn setex(call: &mut CommandCall<'_, '_>, unit: ExpiryUnit) -> CommandResult {
-    let expiry = set_options::Expiry {
+    let expiry = set_options::ExpiryOption {
         unit,
-        origin: TimeOrigin::Now,
+        origin: ExpiryOrigin::Now,
         number: &call.args[2],
     };
     let expires_at_ms = expire::expiry_ms(call, &expiry)?;

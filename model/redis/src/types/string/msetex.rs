@@ -2,13 +2,13 @@
 //!
 //! Each key gets the events of a `SET` with the same options, in one range and across ranges.
 
-use super::set_options::{self, Condition, SetCommandKind, SetOptions};
+use super::set_options::{self, SetCommandKind, SetCondition, SetOptions};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::number::integer;
 use crate::reply;
 use crate::types::arguments::bounded;
-use crate::types::generic::expire::{self, ExpiryUnit, TimeOrigin};
+use crate::types::generic::expire::{self, ExpiryOrigin, ExpiryUnit};
 use bytes::Bytes;
 
 /// Index of the first key.
@@ -46,7 +46,7 @@ impl PerKeyMsetex {
     /// Fails if the options are wrong, or if an expiry that counts from `now_ms` lies too far ahead.
     pub fn of(args: &[Bytes], now_ms: u64) -> Result<PerKeyMsetex, CommandError> {
         let (end, options) = parse(args)?;
-        if let Some(expiry) = options.expiry.filter(|e| e.origin == TimeOrigin::Now) {
+        if let Some(expiry) = options.expiry.filter(|e| e.origin == ExpiryOrigin::Now) {
             let unit_ms = if expiry.unit == ExpiryUnit::Seconds {
                 1000
             } else {
@@ -85,5 +85,5 @@ fn parse(args: &[Bytes]) -> Result<(usize, SetOptions<'_>), CommandError> {
 
 fn must_exist(options: &SetOptions<'_>) -> Option<bool> {
     let condition = options.condition?;
-    Some(condition == Condition::Present)
+    Some(condition == SetCondition::Present)
 }

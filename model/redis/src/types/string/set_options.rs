@@ -3,9 +3,9 @@
 //! As in Redis, an option may be repeated, and the last one counts. Options that contradict each
 //! other are a syntax error in any order.
 
-use super::compare::Comparison;
+use super::conditional::ValueCondition;
 use crate::error::CommandError;
-use crate::types::generic::expire::{ExpiryUnit, TimeOrigin};
+use crate::types::generic::expire::{ExpiryOrigin, ExpiryUnit};
 use bytes::Bytes;
 
 /// The command whose options are parsed.
@@ -18,29 +18,29 @@ pub(crate) enum SetCommandKind {
 
 /// The condition under which `SET` writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Condition {
+pub(crate) enum SetCondition {
     /// `NX`: only if the key does not exist.
     Absent,
     /// `XX`: only if it does.
     Present,
     /// `IFEQ` and its kin.
-    Compared(Comparison),
+    Compared(ValueCondition),
 }
 
 /// `EX`, `PX`, `EXAT` or `PXAT`, with its number as typed. The number is checked after all options are known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Expiry<'a> {
+pub(crate) struct ExpiryOption<'a> {
     pub unit: ExpiryUnit,
-    pub origin: TimeOrigin,
+    pub origin: ExpiryOrigin,
     pub number: &'a Bytes,
 }
 
-impl<'a> Expiry<'a> {
+impl<'a> ExpiryOption<'a> {
     /// Reads an option, whose name is in lower case.
     pub fn parse(name: &[u8], number: Option<&'a Bytes>) -> Result<Self, CommandError> {
         let found = expiry_option(name).zip(number);
         let ((unit, origin), number) = found.ok_or(CommandError::Syntax)?;
-        Ok(Expiry {
+        Ok(ExpiryOption {
             unit,
             origin,
             number,
@@ -50,7 +50,7 @@ impl<'a> Expiry<'a> {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct SetOptions<'a> {
-    pub condition: Option<Condition>,
+    pub condition: Option<SetCondition>,
     /// What `IFEQ` and its kin compare the string with.
     pub compared_with: &'a [u8],
     /// `GET`: answer the old value.
@@ -59,16 +59,16 @@ pub(crate) struct SetOptions<'a> {
     pub keep_expiry: bool,
     /// `PERSIST`.
     pub persist: bool,
-    pub expiry: Option<Expiry<'a>>,
+    pub expiry: Option<ExpiryOption<'a>>,
 }
 
 /// The unit and origin of `EX`, `PX`, `EXAT` or `PXAT`, whose name is in lower case.
-pub(crate) fn expiry_option(name: &[u8]) -> Option<(ExpiryUnit, TimeOrigin)> {
+pub(crate) fn expiry_option(name: &[u8]) -> Option<(ExpiryUnit, ExpiryOrigin)> {
     match name {
-        b"ex" => Some((ExpiryUnit::Seconds, TimeOrigin::Now)),
-        b"px" => Some((ExpiryUnit::Milliseconds, TimeOrigin::Now)),
-        b"exat" => Some((ExpiryUnit::Seconds, TimeOrigin::Epoch)),
-        b"pxat" => Some((ExpiryUnit::Milliseconds, TimeOrigin::Epoch)),
+        b"ex" => Some((ExpiryUnit::Seconds, ExpiryOrigin::Now)),
+        b"px" => Some((ExpiryUnit::Milliseconds, ExpiryOrigin::Now)),
+        b"exat" => Some((ExpiryUnit::Seconds, ExpiryOrigin::Epoch)),
+        b"pxat" => Some((ExpiryUnit::Milliseconds, ExpiryOrigin::Epoch)),
         _ => None,
     }
 }
@@ -84,24 +84,24 @@ pub(crate) fn parse(of: SetCommandKind, args: &[Bytes]) -> Result<SetOptions<'_>
         name.make_ascii_lowercase();
         let sets = of != SetCommandKind::GetEx;
         match (of, &*name) {
-            (_, b"nx") if sets => options.set_condition(Condition::Absent)?,
-            (_, b"xx") if sets => options.set_condition(Condition::Present)?,
+            (_, b"nx") if sets => options.set_condition(SetCondition::Absent)?,
+            (_, b"xx") if sets => options.set_condition(SetCondition::Present)?,
             (_, b"keepttl") if sets && options.expiry.is_none() => options.keep_expiry = true,
             (_, b"persist") if !sets && options.expiry.is_none() => options.persist = true,
             (SetCommandKind::Set, b"get") => options.get = true,
             (SetCommandKind::Set, [b'i', b'f', ..]) => {
-                let comparison = Comparison::parse(option).ok_or(CommandError::Syntax)?;
-                options.set_condition(Condition::Compared(comparison))?;
+                let comparison = ValueCondition::parse(option).ok_or(CommandError::Syntax)?;
+                options.set_condition(SetCondition::Compared(comparison))?;
                 options.compared_with = rest.next().ok_or(CommandError::Syntax)?;
             }
-            (_, name) => options.set_expiry(Expiry::parse(name, rest.next())?)?,
+            (_, name) => options.set_expiry(ExpiryOption::parse(name, rest.next())?)?,
         }
     }
     Ok(options)
 }
 
 impl<'a> SetOptions<'a> {
-    fn set_condition(&mut self, condition: Condition) -> Result<(), CommandError> {
+    fn set_condition(&mut self, condition: SetCondition) -> Result<(), CommandError> {
         if self.condition.is_some_and(|before| before != condition) {
             return Err(CommandError::Syntax);
         }
@@ -109,8 +109,8 @@ impl<'a> SetOptions<'a> {
         Ok(())
     }
 
-    fn set_expiry(&mut self, new: Expiry<'a>) -> Result<(), CommandError> {
-        let another = |old: Expiry<'_>| (old.unit, old.origin) != (new.unit, new.origin);
+    fn set_expiry(&mut self, new: ExpiryOption<'a>) -> Result<(), CommandError> {
+        let another = |old: ExpiryOption<'_>| (old.unit, old.origin) != (new.unit, new.origin);
         if self.keep_expiry || self.persist || self.expiry.is_some_and(another) {
             return Err(CommandError::Syntax);
         }

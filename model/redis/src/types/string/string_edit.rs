@@ -6,7 +6,7 @@ use super::{check_answer, STRING_BYTES_MAX};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
-use crate::layout::text::{StoredString, StringEdit};
+use crate::layout::strings::{StoredString, StringEdit};
 use crate::number::integer;
 use crate::reply;
 use crate::types::arguments::unsigned;

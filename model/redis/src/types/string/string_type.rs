@@ -1,12 +1,12 @@
 //! The parts of [`data_type`](crate::types::data_type) for strings.
-//! The element records of a large string are its [chunks](crate::layout::text).
+//! The element records of a large string are its [chunks](crate::layout::strings).
 
 use crate::continue_if;
 use crate::layout::keys;
-use crate::layout::text::{LargeStringMeta, StoredString, CHUNK_BYTES, SUB_KEY_BYTES};
+use crate::layout::strings::{LargeStringMeta, StoredString, CHUNK_BYTES, SUB_KEY_BYTES};
 use crate::layout::value::{ValueRecord, RAW, TEXT};
 use crate::number::parse_int;
-use crate::rdb::{kind, Writer};
+use crate::rdb::{kind, RdbWriter};
 use crate::types::data_type::{ElementOwnership, GarbageVerdict};
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
@@ -25,7 +25,7 @@ pub(crate) fn encoding(value: &ValueRecord<Bytes>) -> &'static str {
     }
 }
 
-pub(crate) fn dump(view: &dyn View, text: &StoredString<'_>, out: &mut Writer) {
+pub(crate) fn dump(view: &dyn View, text: &StoredString<'_>, out: &mut RdbWriter) {
     out.begin(kind::STRING);
     if let Some(whole) = text.whole() {
         out.text(whole);

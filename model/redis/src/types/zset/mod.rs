@@ -22,10 +22,10 @@ use crate::error::CommandError;
 use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, SCORES};
-use crate::layout::meta::Encoding;
+use crate::layout::meta::ObjectEncoding;
 use crate::layout::rank;
 use crate::layout::value::ValueKind;
-use crate::rdb::{kind, Writer};
+use crate::rdb::{kind, RdbWriter};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -63,7 +63,7 @@ pub(crate) fn put(
     let size = set.len() + usize::from(old.is_none());
     set.grow_if(is_large(size, [member]));
     let score = match set.meta.encoding {
-        Encoding::Large => score,
+        ObjectEncoding::Large => score,
         _ => score + 0.0,
     };
     let bits = score.to_bits().to_be_bytes();
@@ -184,7 +184,7 @@ pub(crate) fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>,
 }
 
 #[derive(Clone, Copy, Default)]
-pub(crate) struct AddOptions {
+pub(crate) struct ZaddOptions {
     /// `NX`: only add. `XX`: only update.
     pub absent: bool,
     pub present: bool,
@@ -197,9 +197,9 @@ pub(crate) struct AddOptions {
     increment: bool,
 }
 
-impl AddOptions {
-    fn parse(args: &[Bytes]) -> (AddOptions, usize) {
-        let mut options = AddOptions::default();
+impl ZaddOptions {
+    fn parse(args: &[Bytes]) -> (ZaddOptions, usize) {
+        let mut options = ZaddOptions::default();
         for (index, arg) in args.iter().enumerate() {
             match &arg.to_ascii_lowercase()[..] {
                 b"nx" => options.absent = true,
@@ -230,7 +230,7 @@ impl AddOptions {
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …`.
 pub(crate) fn zadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let (options, count) = AddOptions::parse(&call.args[2..]);
+    let (options, count) = ZaddOptions::parse(&call.args[2..]);
     let elements = &call.args[2 + count..];
     if elements.is_empty() || !elements.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
@@ -240,9 +240,9 @@ pub(crate) fn zadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `ZINCRBY key increment member`.
 pub(crate) fn zincrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let options = AddOptions {
+    let options = ZaddOptions {
         increment: true,
-        ..AddOptions::default()
+        ..ZaddOptions::default()
     };
     add_texts(call, options, &call.args[2..])
 }
@@ -250,7 +250,7 @@ pub(crate) fn zincrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// Adds members, each after its score, as they were typed.
 fn add_texts(
     call: &mut CommandCall<'_, '_>,
-    options: AddOptions,
+    options: ZaddOptions,
     elements: &[Bytes],
 ) -> CommandResult {
     options.check(elements.len() / 2)?;
@@ -265,7 +265,7 @@ fn add_texts(
 /// Adds members with their scores.
 pub(crate) fn add(
     call: &mut CommandCall<'_, '_>,
-    options: AddOptions,
+    options: ZaddOptions,
     scored: &[(f64, &Bytes)],
 ) -> CommandResult {
     let key = call.key(1);
@@ -379,7 +379,7 @@ pub(crate) fn zrank(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandRes
 }
 
 /// Writes the value as `DUMP` has it.
-pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut RdbWriter) {
     out.begin(kind::SORTED_SET).length(from.len());
     visit(from, view, ALL_PLACES, false, &mut |member, score| {
         out.text(member).score(score);
@@ -405,18 +405,18 @@ pub(super) fn fill(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::Protocol;
+    use crate::command_codec::RespVersion;
     use crate::harness::Keyspace;
     use crate::layout::keys::{self, Database};
     use proptest::prelude::*;
-    use rangekv_model::eval::{Context, Txn};
+    use rangekv_model::eval::{EvalContext, Txn};
     use rangekv_proto::ClusterVersion;
     use std::collections::BTreeMap;
 
     /// Asserts that the counts agree with the members.
     fn check(keyspace: &Keyspace) {
         let mut txn = Txn::new(&keyspace.records);
-        let context = Context {
+        let context = EvalContext {
             now_ms: keyspace.now_ms,
             uncertainty_ms: 0,
             latest_ms: keyspace.now_ms,
@@ -428,7 +428,7 @@ mod tests {
         };
         let mut call = CommandCall {
             context: &context,
-            protocol: Protocol::Resp2,
+            protocol: RespVersion::Resp2,
             db: Database::new(0),
             name: "",
             args: &[],

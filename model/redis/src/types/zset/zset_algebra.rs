@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 #[derive(Clone, Copy)]
-enum Aggregate {
+enum ScoreAggregate {
     Sum,
     Min,
     Max,
@@ -29,15 +29,15 @@ enum Aggregate {
     Count,
 }
 
-impl Aggregate {
+impl ScoreAggregate {
     fn of(self, a: f64, b: f64) -> f64 {
         match self {
             // Opposite infinities have no sum.
-            Aggregate::Sum | Aggregate::Count if (a + b).is_nan() => 0.0,
-            Aggregate::Sum | Aggregate::Count => a + b,
-            Aggregate::Min if b < a => b,
-            Aggregate::Max if b > a => b,
-            Aggregate::Min | Aggregate::Max => a,
+            ScoreAggregate::Sum | ScoreAggregate::Count if (a + b).is_nan() => 0.0,
+            ScoreAggregate::Sum | ScoreAggregate::Count => a + b,
+            ScoreAggregate::Min if b < a => b,
+            ScoreAggregate::Max if b > a => b,
+            ScoreAggregate::Min | ScoreAggregate::Max => a,
         }
     }
 }
@@ -86,16 +86,16 @@ impl WeightedSet {
     }
 }
 
-struct Combination {
+struct ZsetAlgebraArgs {
     sources: Vec<WeightedSet>,
-    aggregate: Aggregate,
+    aggregate: ScoreAggregate,
     with_scores: bool,
     limit: usize,
 }
 
 /// The form of the result of a command of this family.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CombinationOutput {
+pub(crate) enum ZsetAlgebraOutput {
     Members,
     Stored,
     Count,
@@ -104,9 +104,9 @@ pub(crate) enum CombinationOutput {
 fn parse(
     call: &mut CommandCall<'_, '_>,
     operation: SetOperation,
-    output: CombinationOutput,
-) -> Result<Combination, CommandError> {
-    let at = 1 + usize::from(output == CombinationOutput::Stored);
+    output: ZsetAlgebraOutput,
+) -> Result<ZsetAlgebraArgs, CommandError> {
+    let at = 1 + usize::from(output == ZsetAlgebraOutput::Stored);
     let count = integer(&call.args[at])?;
     if count < 1 {
         let name = call.name;
@@ -117,9 +117,9 @@ fn parse(
         return Err(CommandError::Syntax);
     }
     let end = at + 1 + count as usize;
-    let mut combination = Combination {
+    let mut combination = ZsetAlgebraArgs {
         sources: Vec::new(),
-        aggregate: Aggregate::Sum,
+        aggregate: ScoreAggregate::Sum,
         with_scores: false,
         limit: 0,
     };
@@ -137,7 +137,7 @@ fn parse(
             is_plain,
         });
     }
-    let combines = operation != SetOperation::Difference && output != CombinationOutput::Count;
+    let combines = operation != SetOperation::Difference && output != ZsetAlgebraOutput::Count;
     let mut rest = call.args[end..].iter();
     while let Some(option) = rest.next() {
         match &option.to_ascii_lowercase()[..] {
@@ -151,15 +151,15 @@ fn parse(
             b"aggregate" if combines && rest.len() >= 1 => {
                 let name = rest.next().expect("there is one").to_ascii_lowercase();
                 combination.aggregate = match &name[..] {
-                    b"sum" => Aggregate::Sum,
-                    b"min" => Aggregate::Min,
-                    b"max" => Aggregate::Max,
-                    b"count" => Aggregate::Count,
+                    b"sum" => ScoreAggregate::Sum,
+                    b"min" => ScoreAggregate::Min,
+                    b"max" => ScoreAggregate::Max,
+                    b"count" => ScoreAggregate::Count,
                     _ => return Err(CommandError::Syntax),
                 };
             }
-            b"withscores" if output == CombinationOutput::Members => combination.with_scores = true,
-            b"limit" if output == CombinationOutput::Count && rest.len() >= 1 => {
+            b"withscores" if output == ZsetAlgebraOutput::Members => combination.with_scores = true,
+            b"limit" if output == ZsetAlgebraOutput::Count && rest.len() >= 1 => {
                 let limit = rest.next().expect("there is one");
                 combination.limit = bounded(limit, 0.., "ERR LIMIT can't be negative")? as usize;
             }
@@ -167,7 +167,7 @@ fn parse(
         }
     }
     for source in &mut combination.sources {
-        source.is_plain |= matches!(combination.aggregate, Aggregate::Count);
+        source.is_plain |= matches!(combination.aggregate, ScoreAggregate::Count);
     }
     if combination.limit == 0 {
         combination.limit = usize::MAX;
@@ -179,17 +179,17 @@ fn parse(
 pub(crate) fn evaluate(
     call: &mut CommandCall<'_, '_>,
     operation: SetOperation,
-    output: CombinationOutput,
+    output: ZsetAlgebraOutput,
 ) -> CommandResult {
     let combination = parse(call, operation, output)?;
     let found = combination.combine(&*call.txn, operation);
-    if output == CombinationOutput::Count {
+    if output == ZsetAlgebraOutput::Count {
         return Ok(reply::int(found.len() as i64));
     }
     let mut members: Vec<(Bytes, f64)> = found.into_iter().collect();
     // The sort is stable: members of equal score stay in the order of their names.
     members.sort_by(|a, b| a.1.partial_cmp(&b.1).expect("no score is NaN"));
-    if output == CombinationOutput::Stored {
+    if output == ZsetAlgebraOutput::Stored {
         let destination = call.key(1);
         // The event has the name of the command.
         return Ok(store(call, &destination, &members, call.name));
@@ -197,7 +197,7 @@ pub(crate) fn evaluate(
     Ok(reply_members(call, &members, combination.with_scores))
 }
 
-impl Combination {
+impl ZsetAlgebraArgs {
     fn combine(&self, view: &dyn View, operation: SetOperation) -> BTreeMap<Bytes, f64> {
         let mut found: BTreeMap<Bytes, f64> = BTreeMap::new();
         let mut ordered: Vec<&WeightedSet> = self.sources.iter().collect();

@@ -14,7 +14,7 @@ use crate::events::EventClasses;
 use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
-use crate::layout::meta::Encoding;
+use crate::layout::meta::ObjectEncoding;
 use crate::layout::rank;
 use crate::layout::value::ValueKind;
 use crate::number::{integer, range_within};
@@ -26,7 +26,7 @@ use std::ops::ControlFlow;
 
 /// The kind of a range's bounds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RangeKind {
+pub(crate) enum ZrangeKind {
     Rank,
     Score,
     Member,
@@ -45,7 +45,7 @@ enum LexBound {
 
 /// A range of members as it was typed, in ascending order.
 #[derive(Clone, Debug)]
-enum MemberRange {
+enum ZrangeBounds {
     Rank(i64, i64),
     /// Each bound, and whether it is excluded.
     Score((f64, bool), (f64, bool)),
@@ -80,19 +80,19 @@ fn parse_lex(text: &Bytes) -> Result<LexBound, CommandError> {
     }
 }
 
-impl MemberRange {
-    fn parse(by: RangeKind, min: &Bytes, max: &Bytes) -> Result<MemberRange, CommandError> {
+impl ZrangeBounds {
+    fn parse(by: ZrangeKind, min: &Bytes, max: &Bytes) -> Result<ZrangeBounds, CommandError> {
         Ok(match by {
-            RangeKind::Rank => MemberRange::Rank(integer(min)?, integer(max)?),
-            RangeKind::Score => MemberRange::Score(parse_score(min)?, parse_score(max)?),
-            RangeKind::Member => MemberRange::Member(parse_lex(min)?, parse_lex(max)?),
+            ZrangeKind::Rank => ZrangeBounds::Rank(integer(min)?, integer(max)?),
+            ZrangeKind::Score => ZrangeBounds::Score(parse_score(min)?, parse_score(max)?),
+            ZrangeKind::Member => ZrangeBounds::Member(parse_lex(min)?, parse_lex(max)?),
         })
     }
 
     /// The places of its members; `reverse` if ranks count from the end. `None` if there are none.
     fn interval(&self, set: &Collection, view: &dyn View, reverse: bool) -> Option<Interval> {
         let (from, to) = match self {
-            MemberRange::Rank(start, stop) => {
+            ZrangeBounds::Rank(start, stop) => {
                 let size = set.meta.size;
                 let (mut start, mut stop) = range_within(*start, *stop, size)?;
                 if reverse {
@@ -102,10 +102,10 @@ impl MemberRange {
                 let to = rank::place_at(set, view, stop + 1);
                 (from, to.unwrap_or_else(|| EVERYTHING.to_vec()))
             }
-            MemberRange::Score((min, above), (max, below)) => {
+            ZrangeBounds::Score((min, above), (max, below)) => {
                 (score_edge(*min, *above), score_edge(*max, !*below))
             }
-            MemberRange::Member(min, max) => {
+            ZrangeBounds::Member(min, max) => {
                 let end = |last| zset::members_within(set, view, zset::ALL_PLACES, last, 1).pop();
                 let (first, last) = (end(false)?, end(true)?);
                 if first.1 != last.1 {
@@ -152,10 +152,10 @@ fn among_scores(
     let after = |place: Vec<u8>| [&place[..], &[0]].concat();
     let (from, to) = if reverse {
         let to = match set.meta.encoding {
-            Encoding::Small | Encoding::Integers => {
+            ObjectEncoding::Small | ObjectEncoding::Integers => {
                 after(next(&[], EVERYTHING, &|member| !max.is_below(member))?)
             }
-            Encoding::Large => rank::boundary(set, view, &|member| !max.is_below(member))
+            ObjectEncoding::Large => rank::boundary(set, view, &|member| !max.is_below(member))
                 .unwrap_or_else(|| EVERYTHING.to_vec()),
         };
         let below = match min {
@@ -165,10 +165,10 @@ fn among_scores(
         (below.map(after).unwrap_or_default(), to)
     } else {
         let from = match set.meta.encoding {
-            Encoding::Small | Encoding::Integers => {
+            ObjectEncoding::Small | ObjectEncoding::Integers => {
                 next(&[], EVERYTHING, &|member| !min.is_above(member))?
             }
-            Encoding::Large => rank::boundary(set, view, &|member| min.is_above(member))?,
+            ObjectEncoding::Large => rank::boundary(set, view, &|member| min.is_above(member))?,
         };
         let above = match max {
             LexBound::Highest => None,
@@ -222,8 +222,8 @@ fn member_edge(score: f64, bound: &LexBound, upper: bool) -> Vec<u8> {
 }
 
 /// The arguments of `ZRANGE` and its kin.
-struct RangeQuery {
-    range: MemberRange,
+struct ZrangeQuery {
+    range: ZrangeBounds,
     reverse: bool,
     with_scores: bool,
     offset: i64,
@@ -235,10 +235,10 @@ struct RangeQuery {
 fn parse(
     args: &[Bytes],
     at: usize,
-    mut by: Option<RangeKind>,
+    mut by: Option<ZrangeKind>,
     mut reverse: Option<bool>,
     storing: bool,
-) -> Result<RangeQuery, CommandError> {
+) -> Result<ZrangeQuery, CommandError> {
     let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
     let mut rest = args[at + 3..].iter();
     while let Some(option) = rest.next() {
@@ -250,32 +250,32 @@ fn parse(
                 limit = number()?;
             }
             b"rev" if reverse.is_none() => reverse = Some(true),
-            b"bylex" if by.is_none() => by = Some(RangeKind::Member),
-            b"byscore" if by.is_none() => by = Some(RangeKind::Score),
+            b"bylex" if by.is_none() => by = Some(ZrangeKind::Member),
+            b"byscore" if by.is_none() => by = Some(ZrangeKind::Score),
             _ => return Err(CommandError::Syntax),
         }
     }
-    let (by, reverse) = (by.unwrap_or(RangeKind::Rank), reverse.unwrap_or(false));
-    if limit != -1 && by == RangeKind::Rank {
+    let (by, reverse) = (by.unwrap_or(ZrangeKind::Rank), reverse.unwrap_or(false));
+    if limit != -1 && by == ZrangeKind::Rank {
         return Err(CommandError::Of(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     }
-    if by == RangeKind::Rank {
+    if by == ZrangeKind::Rank {
         // The count is -1: then `LIMIT` has no effect.
         offset = 0;
     }
-    if with_scores && by == RangeKind::Member {
+    if with_scores && by == ZrangeKind::Member {
         return Err(CommandError::Of(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
     }
     let (mut min, mut max) = (&args[at + 1], &args[at + 2]);
-    if reverse && by != RangeKind::Rank {
+    if reverse && by != ZrangeKind::Rank {
         (min, max) = (max, min);
     }
-    Ok(RangeQuery {
-        range: MemberRange::parse(by, min, max)?,
+    Ok(ZrangeQuery {
+        range: ZrangeBounds::parse(by, min, max)?,
         reverse,
         with_scores,
         offset,
@@ -283,7 +283,7 @@ fn parse(
     })
 }
 
-impl RangeQuery {
+impl ZrangeQuery {
     fn find(&self, set: &Collection, view: &dyn View) -> Vec<(Bytes, f64)> {
         let Some((from, to)) = self.interval(set, view) else {
             return Vec::new();
@@ -347,7 +347,7 @@ pub(crate) fn store(
 /// `by` and `reverse` are given if the command's name implies them.
 pub(crate) fn zrange(
     call: &mut CommandCall<'_, '_>,
-    by: Option<RangeKind>,
+    by: Option<ZrangeKind>,
     reverse: Option<bool>,
 ) -> CommandResult {
     let query = parse(call.args, 1, by, reverse, false)?;
@@ -370,8 +370,8 @@ pub(crate) fn zrangestore(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZCOUNT key min max`, `ZLEXCOUNT key min max`.
-pub(crate) fn zcount(call: &mut CommandCall<'_, '_>, by: RangeKind) -> CommandResult {
-    let range = MemberRange::parse(by, &call.args[2], &call.args[3])?;
+pub(crate) fn zcount(call: &mut CommandCall<'_, '_>, by: ZrangeKind) -> CommandResult {
+    let range = ZrangeBounds::parse(by, &call.args[2], &call.args[3])?;
     let Some(set) = zset::open(call)? else {
         return Ok(reply::int(0));
     };
@@ -383,8 +383,8 @@ pub(crate) fn zcount(call: &mut CommandCall<'_, '_>, by: RangeKind) -> CommandRe
 }
 
 /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE`, `ZREMRANGEBYLEX` `key min max`: returns how many members existed.
-pub(crate) fn zremrange(call: &mut CommandCall<'_, '_>, by: RangeKind) -> CommandResult {
-    let range = MemberRange::parse(by, &call.args[2], &call.args[3])?;
+pub(crate) fn zremrange(call: &mut CommandCall<'_, '_>, by: ZrangeKind) -> CommandResult {
+    let range = ZrangeBounds::parse(by, &call.args[2], &call.args[3])?;
     let Some(mut set) = zset::open(call)? else {
         return Ok(reply::int(0));
     };
@@ -393,9 +393,9 @@ pub(crate) fn zremrange(call: &mut CommandCall<'_, '_>, by: RangeKind) -> Comman
         return Ok(reply::int(0));
     };
     let event = match by {
-        RangeKind::Rank => "zremrangebyrank",
-        RangeKind::Score => "zremrangebyscore",
-        RangeKind::Member => "zremrangebylex",
+        ZrangeKind::Rank => "zremrangebyrank",
+        ZrangeKind::Score => "zremrangebyscore",
+        ZrangeKind::Member => "zremrangebylex",
     };
     let find = |most| zset::members_within(&set, view, (&from, &to), false, most);
     let mut doomed = find(COUNTED_MIN);

@@ -1,16 +1,16 @@
 //! The words of one field in a segment, and the ways to find them: by binary search, by their stems, and by similarity.
 //!
 //! Lucene finds similar words by running an automaton over the dictionary. That takes nearly as long in a small dictionary as in a large
-//! one, and a query here has one in each range. So words have [signatures](Signature), of which several are compared in one instruction.
+//! one, and a query here has one in each range. So words have [signatures](QgramSignature), of which several are compared in one instruction.
 
 use super::postings::{self, take_word, Posting, Postings};
-use super::write::TableWriter;
+use super::write::RowTableWriter;
 use super::{IndexSegment, RowTable};
 use crate::args::Result;
 use crate::guard;
 use crate::index::storage::SegmentOutput;
-use crate::schema::{Field, FieldKind};
-use crate::text::{split_character, Pattern};
+use crate::schema::{FieldKind, SchemaField};
+use crate::tokenizer::{split_character, TermPattern};
 use rangekv_model::memory;
 use std::ops::Range;
 
@@ -21,7 +21,7 @@ const LENGTH_MAX: u32 = 32;
 const BUCKET_WORDS: usize = 4;
 
 /// A word's *ordinal* is its position in `words`.
-pub(super) struct Dictionary {
+pub(super) struct TermDictionary {
     /// Sorted [`Postings`].
     words: RowTable,
     /// A hash table. A row has the hashes of some stems, and then the ordinals of their words.
@@ -32,14 +32,14 @@ pub(super) struct Dictionary {
 
 /// The characters of a word and its pairs of adjacent characters, each hashed to one of 32 bits: a q-gram filter (Ukkonen, 1992). One edit
 /// removes at most one letter and two pairs, and adds at most as many.
-struct Signature {
+struct QgramSignature {
     length: u32,
     letters: u32,
     pairs: u32,
 }
 
-impl Signature {
-    fn of(mut word: &[u8]) -> Signature {
+impl QgramSignature {
+    fn of(mut word: &[u8]) -> QgramSignature {
         let pair = |a: u32, b: u32| 1u32 << (((a << 8) ^ b).wrapping_mul(0x9E37_79B1) >> 27);
         let (mut length, mut letters, mut pairs, mut last) = (0, 0, 0, 0);
         while let ([.., byte], rest) = split_character(word) {
@@ -49,7 +49,7 @@ impl Signature {
             pairs |= pair(last, letter);
             (last, word) = (letter, rest);
         }
-        Signature {
+        QgramSignature {
             length,
             letters,
             pairs: pairs | pair(last, 0),
@@ -61,7 +61,7 @@ fn hash(stem: &[u8]) -> u32 {
     xxhash_rust::xxh3::xxh3_64(stem) as u32
 }
 
-pub(crate) fn has_stems(field: &Field) -> bool {
+pub(crate) fn has_stems(field: &SchemaField) -> bool {
     matches!(field.kind, FieldKind::Text { .. }) && !field.has("NOSTEM")
 }
 
@@ -128,7 +128,7 @@ impl IndexSegment {
     }
 
     /// Calls `visit` with the ordinal of each word that matches. Only texts have fuzzy matches.
-    pub fn with_pattern(&self, field: usize, pattern: &Pattern, visit: &mut dyn FnMut(u32)) {
+    pub fn with_pattern(&self, field: usize, pattern: &TermPattern, visit: &mut dyn FnMut(u32)) {
         let check = |ordinal: u32| {
             let word = self.postings(field, ordinal).word;
             guard::spend(u64::from(ordinal & 7 == 0) + word.len() as u64 / 256);
@@ -137,14 +137,14 @@ impl IndexSegment {
             }
         };
         match pattern {
-            Pattern::Exact(word) => self.with_word(field, word).into_iter().for_each(check),
-            Pattern::Prefix(prefix) => {
+            TermPattern::Exact(word) => self.with_word(field, word).into_iter().for_each(check),
+            TermPattern::Prefix(prefix) => {
                 let start = self.seek_word(field, |it| it < &prefix[..]);
                 let end = self.seek_word(field, |it| it < &prefix[..] || it.starts_with(prefix));
                 (start..end).for_each(check);
             }
-            Pattern::Fuzzy(word, edits) => self.similar(field, word, *edits as u32, check),
-            Pattern::Suffix(_) | Pattern::Infix(_) | Pattern::Glob(_) => {
+            TermPattern::Fuzzy(word, edits) => self.similar(field, word, *edits as u32, check),
+            TermPattern::Suffix(_) | TermPattern::Infix(_) | TermPattern::Glob(_) => {
                 self.ordinals(field).for_each(check)
             }
         }
@@ -154,7 +154,7 @@ impl IndexSegment {
     fn similar(&self, field: usize, word: &str, edits: u32, mut visit: impl FnMut(u32)) {
         guard::spend(word.len() as u64 / 128);
         let table = self.fields[field].1.signatures;
-        let wanted = Signature::of(word.as_bytes());
+        let wanted = QgramSignature::of(word.as_bytes());
         for length in wanted.length.saturating_sub(edits)..table.rows.min(wanted.length + edits + 1)
         {
             let [letters, pairs, ordinals] = self.group::<3>(table, length);
@@ -189,7 +189,7 @@ impl IndexSegment {
 }
 
 pub(super) struct DictionaryWriter<'a> {
-    words: TableWriter<'a>,
+    words: RowTableWriter<'a>,
     row: Vec<u8>,
     /// These two are `None` if the field has none.
     stems: Option<Vec<(u32, [u32; 2])>>,
@@ -197,9 +197,9 @@ pub(super) struct DictionaryWriter<'a> {
 }
 
 impl<'a> DictionaryWriter<'a> {
-    pub fn new(output: &'a mut SegmentOutput, field: &Field) -> Self {
+    pub fn new(output: &'a mut SegmentOutput, field: &SchemaField) -> Self {
         DictionaryWriter {
-            words: TableWriter::new(output),
+            words: RowTableWriter::new(output),
             row: Vec::new(),
             stems: has_stems(field).then(Vec::new),
             signatures: matches!(field.kind, FieldKind::Text { .. }).then(Vec::new),
@@ -216,13 +216,13 @@ impl<'a> DictionaryWriter<'a> {
             stems.push((0, [hash(stem), ordinal]));
         }
         if let Some(signatures) = &mut self.signatures {
-            let it = Signature::of(word);
+            let it = QgramSignature::of(word);
             signatures.push((it.length, [it.letters, it.pairs, ordinal]));
         }
         Ok(())
     }
 
-    pub fn finish(mut self) -> Result<Dictionary> {
+    pub fn finish(mut self) -> Result<TermDictionary> {
         let mut stems = self.stems.unwrap_or_default();
         let signatures = self.signatures.unwrap_or_default();
         let buckets = stems.len().div_ceil(BUCKET_WORDS) as u32;
@@ -230,7 +230,7 @@ impl<'a> DictionaryWriter<'a> {
             *bucket = *hash % buckets;
         }
         let lengths = signatures.iter().map(|it| it.0 + 1).max().unwrap_or(0);
-        Ok(Dictionary {
+        Ok(TermDictionary {
             words: self.words.finish()?,
             stems: write_groups(&mut self.words, buckets, stems)?,
             signatures: write_groups(&mut self.words, lengths, signatures)?,
@@ -240,7 +240,7 @@ impl<'a> DictionaryWriter<'a> {
 
 /// Each entry names its row. A row has the first numbers of all its entries, then the second ones, and so on.
 fn write_groups<const N: usize>(
-    table: &mut TableWriter<'_>,
+    table: &mut RowTableWriter<'_>,
     rows: u32,
     mut entries: Vec<(u32, [u32; N])>,
 ) -> Result<RowTable> {

@@ -9,10 +9,10 @@ mod write;
 
 use super::bitset::Bitset;
 use super::graph::HnswGraph;
-use super::storage::Reservation;
+use super::storage::StorageReservation;
 use crate::document::DocumentHeader;
 use bytes::Bytes;
-use dictionary::Dictionary;
+use dictionary::TermDictionary;
 use std::sync::atomic::AtomicBool;
 
 pub(crate) struct IndexSegment {
@@ -23,13 +23,13 @@ pub(crate) struct IndexSegment {
     /// The rows [`LENGTHS`] to [`BY_EXPIRY`]. Each is an array.
     arrays: RowTable,
     /// By field: the column and the dictionary.
-    fields: Vec<(RowTable, Dictionary)>,
+    fields: Vec<(RowTable, TermDictionary)>,
     pub failed: Bitset,
     /// With the numbers of their fields. Small segments have none.
     pub(super) graphs: Vec<(usize, HnswGraph)>,
     /// A merge is reading it.
     pub(super) is_merging: AtomicBool,
-    reservation: Reservation,
+    reservation: StorageReservation,
 }
 
 /// The fields of [`DocumentHeader`], by id.

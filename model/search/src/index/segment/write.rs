@@ -12,7 +12,7 @@ use crate::index::bitset::Bitset;
 use crate::index::contents::LiveSegment;
 use crate::index::storage::{SegmentOutput, SegmentStorage};
 use crate::schema::{FieldKind, Schema};
-use crate::text::GAP;
+use crate::tokenizer::GAP;
 use foldhash::fast::RandomState;
 use prost::encoding::encode_varint;
 use rangekv_model::memory;
@@ -26,14 +26,14 @@ use std::sync::Arc;
 const GAP_WORDS: usize = 100;
 
 /// Writes one table after the other.
-pub(super) struct TableWriter<'a> {
+pub(super) struct RowTableWriter<'a> {
     output: &'a mut SegmentOutput,
     offsets: Vec<[u8; 4]>,
 }
 
-impl<'a> TableWriter<'a> {
+impl<'a> RowTableWriter<'a> {
     pub fn new(output: &'a mut SegmentOutput) -> Self {
-        TableWriter {
+        RowTableWriter {
             output,
             offsets: Vec::new(),
         }
@@ -62,7 +62,7 @@ fn write_table(
     output: &mut SegmentOutput,
     rows: impl IntoIterator<Item = impl AsRef<[u8]>>,
 ) -> Result<RowTable> {
-    let mut table = TableWriter::new(output);
+    let mut table = RowTableWriter::new(output);
     for row in rows {
         table.add(row.as_ref())?;
     }
@@ -70,7 +70,7 @@ fn write_table(
 }
 
 /// A document of the new segment. `origin` says where its fields are.
-struct Entry<'a, T> {
+struct SegmentDocument<'a, T> {
     key: &'a [u8],
     failure: &'a [u8],
     header: DocumentHeader,
@@ -92,7 +92,7 @@ impl IndexSegment {
     ) -> Result<IndexSegment> {
         spend_on_entries(documents.len());
         documents.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-        let entries = Vec::from_iter(documents.iter().map(|it| Entry {
+        let entries = Vec::from_iter(documents.iter().map(|it| SegmentDocument {
             key: &it.key,
             failure: it.fields.as_ref().err().map_or(&[][..], String::as_bytes),
             header: it.header,
@@ -113,11 +113,12 @@ impl IndexSegment {
         sources: &[LiveSegment],
         goes_on: &dyn Fn() -> Result<()>,
     ) -> Result<IndexSegment> {
-        let (mut entries, mut new_ids) = (Vec::<Entry<'_, (usize, u32)>>::new(), Vec::new());
+        let (mut entries, mut new_ids) =
+            (Vec::<SegmentDocument<'_, (usize, u32)>>::new(), Vec::new());
         for (source, LiveSegment { segment, live, .. }) in sources.iter().enumerate() {
             spend_on_entries(segment.count() as usize);
             new_ids.push(vec![None; segment.count() as usize]);
-            entries.extend(live.iter().map(|id| Entry {
+            entries.extend(live.iter().map(|id| SegmentDocument {
                 key: segment.key(id),
                 failure: segment.failure(id),
                 header: segment.header(id),
@@ -140,7 +141,7 @@ impl IndexSegment {
 
     fn write<'a, T: Copy>(
         (schema, storage): (&Schema, &Arc<SegmentStorage>),
-        entries: &[Entry<'_, T>],
+        entries: &[SegmentDocument<'_, T>],
         column: impl Fn(T, usize) -> &'a [u8],
         add_words: impl Fn(usize, &mut DictionaryWriter<'_>) -> Result<()>,
     ) -> Result<IndexSegment> {

@@ -4,15 +4,15 @@ use crate::args::Result;
 use crate::catalog::name_of;
 use crate::guard;
 use crate::hits::RangeSearch;
-use crate::index::corpus::Corpus;
-use crate::index::Indexes;
+use crate::index::corpus::RangeCorpus;
+use crate::index::StoreIndexes;
 use crate::plan::QueryPlan;
 use crate::schema::Schema;
-use crate::source::BYTES_PER_STEP;
+use crate::source_document::BYTES_PER_STEP;
 use crate::wire::{Catalog, RangeTask, Request, Response};
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::eval::{Context, Evaluator, Txn, REPLY_BYTES_MAX};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, REPLY_BYTES_MAX};
 use rangekv_model::{quarantine, time_budget};
 use rangekv_model_redis::layout::keys::{ClosedDatabases, Database};
 use rangekv_model_redis::table::action::SearchCommand;
@@ -29,13 +29,13 @@ const OTHER_RANGES_NS: u64 = 10_000_000;
 /// Evaluates the requests of the coordinator (`router/search`).
 pub struct SearchModel {
     /// The store's shards.
-    pub indexes: Arc<Indexes>,
+    pub indexes: Arc<StoreIndexes>,
     /// The databases that are [closed_databases] now.
     pub closed: Box<dyn Fn() -> ClosedDatabases + Send + Sync>,
 }
 
 impl Evaluator for SearchModel {
-    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+    fn evaluate(&self, context: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let answer = || guard::evaluation(txn, |txn| self.answer(context, command, txn));
         let response = quarantine::evaluating(command, answer)
             .unwrap_or_else(|| Err(format!("ERR {}", quarantine::REFUSAL)));
@@ -73,7 +73,7 @@ pub(crate) fn plan(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
 impl SearchModel {
     fn answer(
         &self,
-        context: &Context<'_>,
+        context: &EvalContext<'_>,
         command: &Bytes,
         txn: &mut Txn<'_>,
     ) -> Result<Response> {
@@ -109,7 +109,7 @@ impl SearchModel {
         let (txn, statistics) = (&*txn, request.statistics.unwrap_or_default());
         let until_ns = time_budget::now_ns() + OTHER_RANGES_NS;
         let asked = (request.start, request.end);
-        let corpus = Corpus::new(&self.indexes, index.clone(), (context, txn), asked);
+        let corpus = RangeCorpus::new(&self.indexes, index.clone(), (context, txn), asked);
         if task == RangeTask::Tags {
             let name = request.args.first().ok_or(malformed)?;
             return tags(&corpus, schema.tag_field(name)?);
@@ -141,7 +141,7 @@ fn failure(error: Bytes) -> Response {
 }
 
 fn catalog(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     (task, db): (RangeTask, Database),
     request: &Request,
     txn: &mut Txn<'_>,
@@ -164,7 +164,7 @@ fn catalog(
 }
 
 /// The distinct tags of a field.
-fn tags(corpus: &Corpus<'_>, field: usize) -> Result<Response> {
+fn tags(corpus: &RangeCorpus<'_>, field: usize) -> Result<Response> {
     let mut tags = BTreeSet::<Bytes>::new();
     corpus.tag_values(field, &mut |tag| {
         guard::read(tag.len());

@@ -174,7 +174,7 @@ impl<T: AsRef<[u8]>> FromIterator<T> for PackedWords {
 
 /// A pattern that words or tags are compared with.
 #[derive(Debug, Hash)]
-pub(crate) enum Pattern {
+pub(crate) enum TermPattern {
     Exact(Vec<u8>),
     Prefix(Vec<u8>),
     Suffix(Vec<u8>),
@@ -185,14 +185,14 @@ pub(crate) enum Pattern {
     Fuzzy(String, usize),
 }
 
-impl Pattern {
+impl TermPattern {
     /// A word that may have had a star before it, and one behind it.
-    pub fn with_stars(word: Vec<u8>, (before, behind): (bool, bool)) -> Pattern {
+    pub fn with_stars(word: Vec<u8>, (before, behind): (bool, bool)) -> TermPattern {
         match (before, behind) {
-            (false, false) => Pattern::Exact(word),
-            (false, true) => Pattern::Prefix(word),
-            (true, false) => Pattern::Suffix(word),
-            (true, true) => Pattern::Infix(word),
+            (false, false) => TermPattern::Exact(word),
+            (false, true) => TermPattern::Prefix(word),
+            (true, false) => TermPattern::Suffix(word),
+            (true, true) => TermPattern::Infix(word),
         }
     }
 
@@ -200,14 +200,16 @@ impl Pattern {
     pub fn matches(&self, word: &[u8]) -> bool {
         guard::spend(word.len() as u64 / 1_024);
         match self {
-            Pattern::Exact(exact) => word == exact,
-            Pattern::Prefix(prefix) => word.starts_with(prefix),
-            Pattern::Suffix(suffix) => word.ends_with(suffix),
-            Pattern::Infix(infix) => {
+            TermPattern::Exact(exact) => word == exact,
+            TermPattern::Prefix(prefix) => word.starts_with(prefix),
+            TermPattern::Suffix(suffix) => word.ends_with(suffix),
+            TermPattern::Infix(infix) => {
                 infix.len() <= word.len() && memchr::memmem::find(word, infix).is_some()
             }
-            Pattern::Glob(pattern) => word != GAP && matches_glob(pattern, word),
-            Pattern::Fuzzy(near, edits) => word != GAP && is_within(word, near.as_bytes(), *edits),
+            TermPattern::Glob(pattern) => word != GAP && matches_glob(pattern, word),
+            TermPattern::Fuzzy(near, edits) => {
+                word != GAP && is_within(word, near.as_bytes(), *edits)
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::guard;
 use crate::schema::{FieldLocation, Schema};
-use crate::value::{ResultValue, Row};
+use crate::value::{ResultRow, ResultValue};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_model::{memory, meter};
@@ -21,7 +21,7 @@ const SHORT_BYTES: usize = 256;
 
 /// The form in which the matches of a path become a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ValueForm {
+pub(crate) enum JsonMatchFormat {
     /// The first match. A number stays a number, for expressions and sorting.
     Typed,
     /// The first match. A number keeps its digits.
@@ -32,7 +32,7 @@ pub(crate) enum ValueForm {
 
 /// Reads the documents of one index from one state.
 #[derive(Clone, Copy)]
-pub(crate) struct Reader<'a> {
+pub(crate) struct DocumentReader<'a> {
     pub view: &'a dyn View,
     pub schema: &'a Schema,
     /// What has expired at this time is left out, ms since the Unix epoch.
@@ -62,7 +62,7 @@ pub(crate) enum SourceValue<'a> {
     Matches(Vec<&'a Json>),
 }
 
-impl<'a> Reader<'a> {
+impl<'a> DocumentReader<'a> {
     /// The value at a record key; `None` unless it exists, has the index's type, and lacks its skip mark.
     pub fn read(&self, key: &Bytes) -> Option<SourceDocument<'a>> {
         let record = self.view.get(key)?;
@@ -174,8 +174,8 @@ impl SourceDocument<'_> {
     }
 
     /// What a search returns for a location.
-    pub fn value(&self, location: &FieldLocation, form: ValueForm) -> Option<ResultValue> {
-        let all_matches = form == ValueForm::AllMatches;
+    pub fn value(&self, location: &FieldLocation, form: JsonMatchFormat) -> Option<ResultValue> {
+        let all_matches = form == JsonMatchFormat::AllMatches;
         let text = match (&self.body, &location.text[..]) {
             (DocumentBody::Json(text, _), b"$") if all_matches => {
                 guard::allocate(text.len());
@@ -188,7 +188,7 @@ impl SourceDocument<'_> {
                     _ if all_matches => text_of(&all, ["[", "]"]),
                     Json::Null => return Some(ResultValue::Null),
                     Json::Bool(is_true) => return Some(ResultValue::from(*is_true)),
-                    Json::Number(number) if form == ValueForm::Typed => {
+                    Json::Number(number) if form == JsonMatchFormat::Typed => {
                         return number.as_f64().map(ResultValue::Number)
                     }
                     Json::String(text) => {
@@ -204,7 +204,7 @@ impl SourceDocument<'_> {
     }
 
     /// Adds all fields of a hash that the row lacks, or the whole document as `$`.
-    pub fn add_all(&self, row: &mut Row, form: ValueForm) {
+    pub fn add_all(&self, row: &mut ResultRow, form: JsonMatchFormat) {
         match &self.body {
             DocumentBody::Hash(hash, _) => {
                 let mut fields = hash.fields();

@@ -1,6 +1,6 @@
 //! The budget of file descriptors for accepted connections.
 //!
-//! Invariant connections-have-a-budget: every accepted connection holds a [`Permit`] until its socket is closed, and all permits together
+//! Invariant connections-have-a-budget: every accepted connection holds a [`ConnectionPermit`] until its socket is closed, and all permits together
 //! leave the descriptors that storage and outgoing connections need. There are two kinds of [`ConnectionQuota`]:
 //!
 //! - The ports of clients share a pool. A connection beyond it is refused. Each port has a few connections whatever the others hold.
@@ -28,7 +28,7 @@ const CLOSING_MAX: usize = 4;
 
 /// A count of descriptors, and its limit.
 #[derive(Default)]
-struct DescriptorPool {
+struct FdPool {
     limit: usize,
     used: AtomicUsize,
     /// A connection was turned away, and the pool has been nearly full since.
@@ -37,7 +37,7 @@ struct DescriptorPool {
 
 /// The connections that one port may have.
 pub struct ConnectionQuota {
-    pool: Arc<DescriptorPool>,
+    pool: Arc<FdPool>,
     /// Of this port alone.
     open: AtomicUsize,
     overflow: OverflowPolicy,
@@ -46,11 +46,11 @@ pub struct ConnectionQuota {
 enum OverflowPolicy {
     /// Holds the margin of [`ConnectionQuota::shared`].
     Refuse(usize),
-    Evict(Mutex<EvictableSet>),
+    Evict(Mutex<EvictionQueue>),
 }
 
 #[derive(Default)]
-struct EvictableSet {
+struct EvictionQueue {
     by_arrival: BTreeMap<u64, EvictableConnection>,
     arrivals: u64,
 }
@@ -64,7 +64,7 @@ struct EvictableConnection {
 }
 
 /// One descriptor of a quota, until this is dropped.
-pub struct Permit {
+pub struct ConnectionPermit {
     quota: Arc<ConnectionQuota>,
     /// The connection is to be refused.
     pub(crate) is_over_budget: bool,
@@ -86,17 +86,17 @@ impl ConnectionQuota {
     /// The quotas of links, and of three ports of clients, which share `limit` descriptors. Each port may have `margin` connections in
     /// any case. About as many more may be open while they are refused. Links may use all [`MARGINS`](Self::MARGINS).
     pub fn shared(limit: usize, margin: usize) -> [Arc<Self>; 4] {
-        let pool = DescriptorPool::new(limit);
+        let pool = FdPool::new(limit);
         [(); 4].map(|()| Self::new(pool.clone(), OverflowPolicy::Refuse(margin)))
     }
 
     /// The quota of a port that closes its idlest connection if it has more than `limit`.
     pub fn evicting(limit: usize) -> Arc<Self> {
         let overflow = OverflowPolicy::Evict(Mutex::default());
-        Self::new(DescriptorPool::new(limit), overflow)
+        Self::new(FdPool::new(limit), overflow)
     }
 
-    fn new(pool: Arc<DescriptorPool>, overflow: OverflowPolicy) -> Arc<Self> {
+    fn new(pool: Arc<FdPool>, overflow: OverflowPolicy) -> Arc<Self> {
         let open = AtomicUsize::new(0);
         Arc::new(ConnectionQuota {
             pool,
@@ -114,20 +114,20 @@ impl ConnectionQuota {
     }
 
     /// A permit for one descriptor of a link; `None` = there is none left.
-    pub fn admit_link(self: &Arc<Self>) -> Option<Permit> {
+    pub fn admit_link(self: &Arc<Self>) -> Option<ConnectionPermit> {
         self.take(Self::MARGINS)
     }
 
     /// A permit for a connection that has just been accepted; `None` = it must be closed at once.
-    pub(crate) fn admit(self: &Arc<Self>) -> Option<Permit> {
+    pub(crate) fn admit(self: &Arc<Self>) -> Option<ConnectionPermit> {
         // The two other ports may hold their margins.
         self.take(3)
     }
 
-    fn take(self: &Arc<Self>, margins: usize) -> Option<Permit> {
+    fn take(self: &Arc<Self>, margins: usize) -> Option<ConnectionPermit> {
         let open = self.open.fetch_add(1, Relaxed) + 1;
         let used = self.pool.used.fetch_add(1, Relaxed) + 1;
-        let mut permit = Permit {
+        let mut permit = ConnectionPermit {
             quota: self.clone(),
             is_over_budget: false,
             eviction: None,
@@ -166,16 +166,16 @@ impl ConnectionQuota {
     }
 }
 
-impl DescriptorPool {
+impl FdPool {
     fn new(limit: usize) -> Arc<Self> {
-        Arc::new(DescriptorPool {
+        Arc::new(FdPool {
             limit,
-            ..DescriptorPool::default()
+            ..FdPool::default()
         })
     }
 }
 
-impl EvictableSet {
+impl EvictionQueue {
     fn insert(&mut self) -> EvictionHandle {
         let (since, active_ms) = (Instant::now(), Arc::<AtomicU64>::default());
         let (sender, stay) = oneshot::channel();
@@ -204,7 +204,7 @@ impl EvictableConnection {
     }
 }
 
-impl Permit {
+impl ConnectionPermit {
     /// Whether the connection can be evicted.
     pub(crate) fn is_evictable(&self) -> bool {
         self.eviction.is_some()
@@ -229,7 +229,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let ConnectionQuota {
             pool,
@@ -252,7 +252,7 @@ mod tests {
     use std::task::Waker;
 
     /// Admits connections as a frontend does, until one is over the budget.
-    fn fill(quota: &Arc<ConnectionQuota>) -> Vec<Permit> {
+    fn fill(quota: &Arc<ConnectionQuota>) -> Vec<ConnectionPermit> {
         Vec::from_iter(std::iter::from_fn(|| {
             quota.admit().filter(|it| !it.is_over_budget)
         }))

@@ -3,7 +3,7 @@
 use crate::database::DatabaseSet;
 
 /// A node's access statistics of keys. None of it is in the Raft log, so a read stays a read. Each `key` is a record key.
-pub trait CacheState: Send + Sync {
+pub trait KeyAccessStatistics: Send + Sync {
     /// Notes an access. `seed` has random bits.
     fn touch(&self, key: &[u8], writes: bool, seed: u64);
 
@@ -17,7 +17,7 @@ pub trait CacheState: Send + Sync {
     fn full_databases(&self) -> DatabaseSet;
 }
 
-impl std::fmt::Debug for dyn CacheState + '_ {
+impl std::fmt::Debug for dyn KeyAccessStatistics + '_ {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("CacheState")
     }

@@ -23,12 +23,12 @@ pub struct ResponseWaiter {
 /// A slab of [`ResponseWaiter`].
 #[derive(Default)]
 pub struct WaiterSlab {
-    slots: Vec<Slot>,
+    slots: Vec<WaiterSlot>,
     free: Vec<u32>,
 }
 
 #[derive(Default)]
-struct Slot {
+struct WaiterSlot {
     generation: u32,
     waiting: Option<ResponseWaiter>,
 }
@@ -42,7 +42,7 @@ impl WaiterSlab {
     /// Adds a request; returns its token on the link.
     pub fn insert(&mut self, waiting: ResponseWaiter) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(Slot::default());
+            self.slots.push(WaiterSlot::default());
             u32::try_from(self.slots.len() - 1).expect("bounded far below 2^32")
         });
         let slot = &mut self.slots[index as usize];
@@ -85,7 +85,7 @@ impl WaiterSlab {
         drained
     }
 
-    fn slot(&mut self, token: u64) -> Option<&mut Slot> {
+    fn slot(&mut self, token: u64) -> Option<&mut WaiterSlot> {
         let generation = (token >> 32) as u32;
         self.slots
             .get_mut(token as u32 as usize)

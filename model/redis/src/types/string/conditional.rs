@@ -5,7 +5,7 @@
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
-use crate::layout::text::StoredString;
+use crate::layout::strings::StoredString;
 use crate::reply;
 use crate::types::generic::keyspace;
 use bytes::Bytes;
@@ -19,19 +19,19 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// A condition on a string, without the text that it is compared with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Comparison {
+pub(crate) struct ValueCondition {
     by_digest: bool,
     wants_equal: bool,
 }
 
-impl Comparison {
-    const EQUAL: Comparison = Comparison {
+impl ValueCondition {
+    const EQUAL: ValueCondition = ValueCondition {
         by_digest: false,
         wants_equal: true,
     };
 
     /// The option with this name.
-    pub fn parse(name: &[u8]) -> Option<Comparison> {
+    pub fn parse(name: &[u8]) -> Option<ValueCondition> {
         let (by_digest, wants_equal) = match name {
             _ if name.eq_ignore_ascii_case(b"ifeq") => (false, true),
             _ if name.eq_ignore_ascii_case(b"ifne") => (false, false),
@@ -39,7 +39,7 @@ impl Comparison {
             _ if name.eq_ignore_ascii_case(b"ifdne") => (true, false),
             _ => return None,
         };
-        Some(Comparison {
+        Some(ValueCondition {
             by_digest,
             wants_equal,
         })
@@ -96,7 +96,7 @@ pub(crate) fn delex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let text = StoredString::new(&key, value).ok_or(CommandError::Of(
         "ERR Key should be of string type if conditions are specified",
     ))?;
-    let comparison = Comparison::parse(name).ok_or(CommandError::Of(
+    let comparison = ValueCondition::parse(name).ok_or(CommandError::Of(
         "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE",
     ))?;
     let holds = comparison.holds(call.txn, Some(&text), other)?;
@@ -107,7 +107,7 @@ pub(crate) fn delex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(crate) fn delifeq(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let text = call.read_string(&key)?;
-    let holds = Comparison::EQUAL.holds(call.txn, text.as_ref(), &call.args[2])?;
+    let holds = ValueCondition::EQUAL.holds(call.txn, text.as_ref(), &call.args[2])?;
     Ok(delete_if(call, key, holds))
 }
 

@@ -10,14 +10,14 @@ const LISTEN: &str = "0A";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PortHolder {
     /// Another program listens on it, or nobody can say. It has to be told to stop.
-    Listener(Option<LocalProcess>),
+    Listener(Option<PortOwnerProcess>),
     /// A connection to elsewhere was given the port. It ends by itself.
-    Connection(Option<LocalProcess>),
+    Connection(Option<PortOwnerProcess>),
 }
 
 /// A process that may be seen from here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LocalProcess {
+pub struct PortOwnerProcess {
     pid: u32,
     name: String,
 }
@@ -29,7 +29,7 @@ impl fmt::Display for PortHolder {
             PortHolder::Connection(process) => (process, "has a connection from it"),
         };
         match process {
-            Some(LocalProcess { pid, name }) => write!(f, "process {pid} ({name}) {what}"),
+            Some(PortOwnerProcess { pid, name }) => write!(f, "process {pid} ({name}) {what}"),
             None if matches!(self, PortHolder::Connection(_)) => {
                 write!(f, "a connection has it, or had it within the last minute")
             }
@@ -41,7 +41,7 @@ impl fmt::Display for PortHolder {
 /// Finds the holder of `port`.
 pub fn holder(port: u16) -> PortHolder {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|file| fs::read_to_string(file).ok());
-    let sockets: Vec<Socket> = tables
+    let sockets: Vec<ProcNetSocket> = tables
         .iter()
         .flatten()
         .flat_map(|table| sockets(table, port))
@@ -54,25 +54,25 @@ pub fn holder(port: u16) -> PortHolder {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Socket {
+struct ProcNetSocket {
     listens: bool,
     inode: u64,
 }
 
 /// The sockets of `port` in one table. Those with the inode 0 belong to no process: the system remembers a connection
 /// for a minute after it has ended, and keeps its port if this end hung up first.
-fn sockets(table: &str, port: u16) -> impl Iterator<Item = Socket> + '_ {
+fn sockets(table: &str, port: u16) -> impl Iterator<Item = ProcNetSocket> + '_ {
     table.lines().skip(1).filter_map(move |line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (_, local) = fields.get(1)?.rsplit_once(':')?;
         let inode = fields.get(9)?.parse().ok()?;
         let listens = *fields.get(3)? == LISTEN;
-        (u16::from_str_radix(local, 16) == Ok(port)).then_some(Socket { listens, inode })
+        (u16::from_str_radix(local, 16) == Ok(port)).then_some(ProcNetSocket { listens, inode })
     })
 }
 
 /// Which process has a socket open. Only root sees those of other users.
-fn process(inode: u64) -> Option<LocalProcess> {
+fn process(inode: u64) -> Option<PortOwnerProcess> {
     if inode == 0 {
         return None;
     }
@@ -88,7 +88,7 @@ fn process(inode: u64) -> Option<LocalProcess> {
         links.any(|target| target.as_os_str() == link.as_str())
     })?;
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
-    Some(LocalProcess {
+    Some(PortOwnerProcess {
         pid,
         name: name.trim_end().into(),
     })
@@ -133,7 +133,7 @@ mod tests {
         let found: Vec<_> = sockets(table, 50051).collect();
         assert_eq!(
             found,
-            [0, 4711].map(|inode| Socket {
+            [0, 4711].map(|inode| ProcNetSocket {
                 listens: false,
                 inode
             })

@@ -3,11 +3,11 @@
 //! The store that makes a reply does not know how much memory the asking store has. So a large reply travels in a frame
 //! of its own, and the reader reserves memory for it first. Without memory it skips the reply, and the link goes on.
 
-use super::checksum::{check_header, damaged, FrameFormat};
+use super::checksum::{check_header, damaged, FrameChecksumMode};
 use super::frame::{Frame, FRAME_BYTES, FRAME_BYTES_MAX};
-use super::replies::COPIED_BYTES_MAX;
+use super::reply_queue::COPIED_BYTES_MAX;
 use bytes::{Buf, Bytes, BytesMut};
-use rangekv_proto::frame::{get_reply_head, REPLY_HEAD_BYTES_MAX};
+use rangekv_proto::request_codec::{get_reply_head, REPLY_HEAD_BYTES_MAX};
 use rangekv_proto::reservation::Reservation;
 use std::io;
 
@@ -27,7 +27,7 @@ pub struct FrameReader {
     /// For the large reply that is arriving.
     reservation: Option<Reservation>,
     skipped: Option<SkippedReply>,
-    format: FrameFormat,
+    format: FrameChecksumMode,
     /// The number of the frame that is arriving.
     number: u32,
 }
@@ -53,7 +53,7 @@ impl FrameReader {
     }
 
     /// This reader, for a link whose ends have agreed on `format`.
-    pub fn of_format(self, format: FrameFormat) -> Self {
+    pub fn of_format(self, format: FrameChecksumMode) -> Self {
         FrameReader { format, ..self }
     }
 
@@ -89,8 +89,8 @@ impl FrameReader {
             return Ok(None);
         };
         let expected = match self.format {
-            FrameFormat::Plain => None,
-            FrameFormat::Checked => Some(check_header(header, self.number)?),
+            FrameChecksumMode::Plain => None,
+            FrameChecksumMode::Checked => Some(check_header(header, self.number)?),
         };
         let length = |at: usize| {
             let bytes = header[at..at + 4].try_into().expect("four bytes");
@@ -182,9 +182,9 @@ impl FrameReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::{FrameBuffers, HEADER_BYTES};
-    use rangekv_proto::frame::{get_response, put_response};
-    use rangekv_proto::reservation::FixedPool;
+    use crate::frame::{OutgoingFrame, HEADER_BYTES};
+    use rangekv_proto::request_codec::{get_response, put_response};
+    use rangekv_proto::reservation::FixedMemoryPool;
 
     #[test]
     fn what_is_no_frame_is_refused_and_what_is_cut_short_waits() {
@@ -212,15 +212,15 @@ mod tests {
         put_response(&mut two, 5, &Ok(reply(too_long)));
         let mut sent = Vec::new();
         for mut parts in [
-            FrameBuffers::of_reply(1, reply(fits)),
-            FrameBuffers::of_reply(u64::MAX, reply(too_long)),
-            FrameBuffers::of_reply(3, reply(2)),
-            FrameBuffers::new(Vec::new(), Bytes::new(), two.freeze()),
+            OutgoingFrame::of_reply(1, reply(fits)),
+            OutgoingFrame::of_reply(u64::MAX, reply(too_long)),
+            OutgoingFrame::of_reply(3, reply(2)),
+            OutgoingFrame::new(Vec::new(), Bytes::new(), two.freeze()),
         ] {
             assert!(parts.write(&mut sent).unwrap());
         }
         for chunk_bytes in [13, 65_536, 100_003] {
-            let pool = FixedPool::new(usize::MAX);
+            let pool = FixedMemoryPool::new(usize::MAX);
             let of = pool.clone();
             let reserve = move |token, bytes| {
                 Reservation::of(of.clone(), bytes).filter(|_| (token, bytes) == (1, fits))

@@ -60,14 +60,14 @@ pub type RelayFinder = Box<dyn Fn(&str) -> Vec<Relay> + Send + Sync>;
 
 /// The relays that the dialers of one process know. At first there are none.
 #[derive(Default)]
-pub(crate) struct Relays {
+pub(crate) struct RelayTable {
     pub find: OnceLock<(RelayFinder, Handle)>,
     ways: probe::SuspectWays,
     /// When all relays have last failed, by the address of the target.
     failed: Mutex<BTreeMap<String, Instant>>,
 }
 
-impl Relays {
+impl RelayTable {
     /// A connection to `address`, and the name of its relay if it has one. The error is that of the direct way.
     pub async fn connect(
         &self,

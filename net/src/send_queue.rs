@@ -9,12 +9,12 @@
 //! - Envelopes of one sender leave in order, and so do requests. Everything that is queued when the link is
 //!   ready leaves in one frame, up to [`FRAME_BYTES`].
 
-use super::frame::{call_bytes, FrameBuffers, MessageQueue, FRAME_BYTES, MESSAGE_BYTES_MAX};
+use super::frame::{call_bytes, EncodedMessages, OutgoingFrame, FRAME_BYTES, MESSAGE_BYTES_MAX};
+use super::in_flight::{ResponseWaiter, WaiterSlab};
 use super::link_writer::{FrameSender, FrameSource};
-use super::tokens::{ResponseWaiter, WaiterSlab};
 use crate::OutgoingCall;
 use bytes::Bytes;
-use rangekv_proto::frame::{get_response, put_call};
+use rangekv_proto::request_codec::{get_response, put_call};
 use rangekv_proto::{
     PeerCall, RejectedStreams, ReplySink, RequestError, RequestStreamTag, Response,
 };
@@ -46,10 +46,10 @@ pub type SendQueue = FrameSender<SendQueueState>;
 pub struct SendQueueState {
     raft: VecDeque<Bytes>,
     raft_bytes: usize,
-    requests: MessageQueue,
+    requests: EncodedMessages,
     /// The tokens of `requests`, in order.
     unsent: VecDeque<u64>,
-    pubsub: MessageQueue<PUBSUB_FRAME_BYTES>,
+    pubsub: EncodedMessages<PUBSUB_FRAME_BYTES>,
     /// The tokens of `pubsub`, in order.
     pubsub_unsent: VecDeque<u64>,
     /// Pub/Sub messages without an answer.
@@ -270,7 +270,7 @@ impl SendQueue {
 }
 
 impl FrameSource for SendQueueState {
-    fn take(&mut self) -> Option<FrameBuffers> {
+    fn take(&mut self) -> Option<OutgoingFrame> {
         let nothing_else = self.raft.is_empty() && self.requests.is_empty();
         if (nothing_else || self.pubsub_turn) && !self.pubsub.is_empty() {
             self.pubsub_turn = false;
@@ -278,7 +278,7 @@ impl FrameSource for SendQueueState {
             for token in self.pubsub_unsent.drain(..count) {
                 self.tokens.mark_sent(token);
             }
-            return Some(FrameBuffers::new(Vec::new(), messages, Bytes::new()));
+            return Some(OutgoingFrame::new(Vec::new(), messages, Bytes::new()));
         }
         if nothing_else {
             return None;
@@ -302,7 +302,7 @@ impl FrameSource for SendQueueState {
             }
             requests = taken;
         }
-        Some(FrameBuffers::new(raft, requests, Bytes::new()))
+        Some(OutgoingFrame::new(raft, requests, Bytes::new()))
     }
 }
 
@@ -313,7 +313,7 @@ mod tests {
     use crate::tests::{opened, FarEnd};
     use bytes::BytesMut;
     use parking_lot::Mutex;
-    use rangekv_proto::frame::{get_call, put_response};
+    use rangekv_proto::request_codec::{get_call, put_response};
     use rangekv_proto::TraceMark;
     use rangekv_proto::{EvaluatorId, RangeId, Request, RequestBody};
 

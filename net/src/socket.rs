@@ -8,7 +8,7 @@
 //! It asks two things in return. The first read must not wait for an event, because bytes may have come with the
 //! handshake. After `WouldBlock`, the next write must begin with the same bytes, because they are encrypted already.
 
-use crate::acceptor::budget::Permit;
+use crate::acceptor::fd_budget::ConnectionPermit;
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
@@ -23,7 +23,7 @@ pub struct Socket {
     tcp: TcpStream,
     /// Held for one read or one write of about 64 KiB, which never blocks.
     tls: Option<Box<Mutex<TlsSession>>>,
-    _permit: Option<Permit>,
+    _permit: Option<ConnectionPermit>,
 }
 
 struct TlsSession {
@@ -46,7 +46,7 @@ impl Socket {
     pub(crate) fn new(
         tcp: TcpStream,
         tls: Option<rustls::Connection>,
-        permit: Option<Permit>,
+        permit: Option<ConnectionPermit>,
     ) -> Self {
         let session = |connection| TlsSession {
             connection,

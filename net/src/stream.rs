@@ -1,10 +1,10 @@
 //! A connection that tasks of the runtime use, with or without TLS. It comes from a [`Gate`](crate::acceptor::Gate) or a
 //! [`Dialer`](crate::dial::Dialer). What is written must be flushed.
 
-use crate::acceptor::http2::FrameTracker;
+use crate::acceptor::http2::Http2FrameTracker;
 use crate::acceptor::pre_auth::LimitedTcpStream;
 use crate::acceptor::PeerInfo;
-use crate::checksum::FrameFormat;
+use crate::checksum::FrameChecksumMode;
 use crate::frame::MAGIC;
 use crate::socket::Socket;
 use crate::tls::{Principal, LINK};
@@ -22,52 +22,52 @@ const UNAUTHENTICATED_READ_BYTES: usize = 8 << 10;
 
 /// A connection for async tasks, with or without TLS.
 pub struct MaybeTlsStream {
-    kind: Kind,
+    kind: PlainOrTlsStream,
     /// Of a connection that was accepted.
     pub(crate) peer: Option<Arc<PeerInfo>>,
     /// Follows what is read while the peer is unauthenticated.
-    frames: FrameTracker,
+    frames: Http2FrameTracker,
     /// The name of the [relay](crate::relay) through which it was opened; `None` = it is direct, or was accepted.
     pub relay: Option<String>,
     /// The format of its frames, once it is a link and the greeting has been read or answered.
-    pub format: FrameFormat,
+    pub format: FrameChecksumMode,
 }
 
-enum Kind {
+enum PlainOrTlsStream {
     Plain(LimitedTcpStream),
     Tls(Box<TlsStream<LimitedTcpStream>>),
 }
 
-trait Io: AsyncRead + AsyncWrite + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
+trait AsyncReadWrite: AsyncRead + AsyncWrite + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Unpin> AsyncReadWrite for T {}
 
 impl MaybeTlsStream {
     pub(crate) fn plain(tcp: LimitedTcpStream) -> Self {
-        MaybeTlsStream::new(Kind::Plain(tcp))
+        MaybeTlsStream::new(PlainOrTlsStream::Plain(tcp))
     }
 
     pub(crate) fn tls(tls: impl Into<TlsStream<LimitedTcpStream>>) -> Self {
-        MaybeTlsStream::new(Kind::Tls(Box::new(tls.into())))
+        MaybeTlsStream::new(PlainOrTlsStream::Tls(Box::new(tls.into())))
     }
 
-    fn new(kind: Kind) -> Self {
+    fn new(kind: PlainOrTlsStream) -> Self {
         MaybeTlsStream {
             kind,
             peer: None,
-            frames: FrameTracker::default(),
+            frames: Http2FrameTracker::default(),
             relay: None,
-            format: FrameFormat::Plain,
+            format: FrameChecksumMode::Plain,
         }
     }
 
     /// Whether the connection is encrypted.
     pub fn is_tls(&self) -> bool {
-        matches!(self.kind, Kind::Tls(_))
+        matches!(self.kind, PlainOrTlsStream::Tls(_))
     }
 
     /// Whom the other side's verified certificate names; `None` = it has shown none.
     pub fn principal(&self) -> Option<Principal> {
-        let Kind::Tls(tls) = &self.kind else {
+        let PlainOrTlsStream::Tls(tls) = &self.kind else {
             return None;
         };
         let chain = tls.get_ref().1.peer_certificates()?;
@@ -77,16 +77,16 @@ impl MaybeTlsStream {
     /// Whether the other side opens a [link](crate::link). Without TLS, waits for its first byte.
     pub async fn is_link(&mut self) -> io::Result<bool> {
         Ok(match &mut self.kind {
-            Kind::Plain(tcp) => tcp.first_byte().await? == MAGIC[0],
-            Kind::Tls(tls) => tls.get_ref().1.alpn_protocol() == Some(LINK),
+            PlainOrTlsStream::Plain(tcp) => tcp.first_byte().await? == MAGIC[0],
+            PlainOrTlsStream::Tls(tls) => tls.get_ref().1.alpn_protocol() == Some(LINK),
         })
     }
 
     /// Takes the connection out of tokio's epoll, and out of its port's pre-authentication limit. It stays non-blocking.
     pub fn into_socket(self) -> io::Result<Socket> {
         let (tcp, connection) = match self.kind {
-            Kind::Plain(tcp) => return tcp.into_socket(None),
-            Kind::Tls(tls) => match *tls {
+            PlainOrTlsStream::Plain(tcp) => return tcp.into_socket(None),
+            PlainOrTlsStream::Tls(tls) => match *tls {
                 TlsStream::Client(tls) => {
                     let (tcp, connection) = tls.into_inner();
                     (tcp, connection.into())
@@ -103,8 +103,8 @@ impl MaybeTlsStream {
     /// The connection below TLS. Neither end may have sent bytes that the other has not read.
     pub(crate) fn into_tcp(self) -> TcpStream {
         match self.kind {
-            Kind::Plain(tcp) => tcp.into_tcp(),
-            Kind::Tls(tls) => match *tls {
+            PlainOrTlsStream::Plain(tcp) => tcp.into_tcp(),
+            PlainOrTlsStream::Tls(tls) => match *tls {
                 TlsStream::Client(tls) => tls.into_inner().0.into_tcp(),
                 TlsStream::Server(tls) => tls.into_inner().0.into_tcp(),
             },
@@ -131,10 +131,10 @@ impl MaybeTlsStream {
         Poll::Ready(Ok(()))
     }
 
-    fn io(self: Pin<&mut Self>) -> Pin<&mut dyn Io> {
+    fn io(self: Pin<&mut Self>) -> Pin<&mut dyn AsyncReadWrite> {
         match &mut self.get_mut().kind {
-            Kind::Plain(tcp) => Pin::new(tcp),
-            Kind::Tls(tls) => Pin::new(tls),
+            PlainOrTlsStream::Plain(tcp) => Pin::new(tcp),
+            PlainOrTlsStream::Tls(tls) => Pin::new(tls),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The other end of a link, for the tests of its sending ends.
 
-use crate::checksum::FrameFormat;
+use crate::checksum::FrameChecksumMode;
 use crate::frame::Frame;
 use crate::link::LinkSender;
 use crate::reader::FrameReader;
@@ -54,13 +54,13 @@ impl Drop for FarEnd {
 /// Gives a connection to `open`, and resumes `sending` whatever its socket says.
 pub fn opened(
     sending: Arc<dyn LinkSender>,
-    open: impl FnOnce(Arc<Socket>, FrameFormat) -> u64,
+    open: impl FnOnce(Arc<Socket>, FrameChecksumMode) -> u64,
 ) -> FarEnd {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     near.set_nonblocking(true).unwrap();
     let near = Arc::new(Socket::from(near));
-    let session = open(near.clone(), FrameFormat::Checked);
+    let session = open(near.clone(), FrameChecksumMode::Checked);
     let over = Arc::new(AtomicBool::new(false));
     let until = over.clone();
     let resuming = std::thread::spawn(move || {
@@ -72,7 +72,7 @@ pub fn opened(
     FarEnd {
         near,
         stream: listener.accept().unwrap().0,
-        reader: FrameReader::default().of_format(FrameFormat::Checked),
+        reader: FrameReader::default().of_format(FrameChecksumMode::Checked),
         over,
         resuming: Some(resuming),
     }

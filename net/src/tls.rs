@@ -35,16 +35,16 @@ pub const HTTP2: Protocol = b"h2";
 pub const LINK: Protocol = b"rangekv-link";
 
 /// The TLS of a process. Its certificates can be replaced; open connections go on.
-pub struct Tls {
+pub struct TlsContext {
     certificates: RwLock<Arc<Certificates>>,
     revoked: RwLock<Vec<Principal>>,
     allows_plain: bool,
 }
 
-impl Tls {
+impl TlsContext {
     /// With `allows_plain`, the process also talks to clients and stores that have no TLS.
     pub fn new(certificates: Certificates, allows_plain: bool) -> Arc<Self> {
-        Arc::new(Tls {
+        Arc::new(TlsContext {
             certificates: RwLock::new(Arc::new(certificates)),
             revoked: RwLock::default(),
             allows_plain,
@@ -99,7 +99,7 @@ pub struct Certificates {
     client: ClientConfig,
     server: Option<ServerConfig>,
     of_clients: Arc<dyn ClientCertVerifier>,
-    of_stores: Arc<StoreVerifier>,
+    of_stores: Arc<StoreCertVerifier>,
     /// The process's own certificate first.
     chain: Vec<CertificateDer<'static>>,
 }
@@ -122,7 +122,7 @@ impl Certificates {
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
                 .allow_unauthenticated()
                 .build()?;
-        let of_stores = Arc::new(StoreVerifier {
+        let of_stores = Arc::new(StoreCertVerifier {
             roots,
             provider: provider.clone(),
         });
@@ -209,12 +209,12 @@ fn chain_of(pem: &[u8]) -> anyhow::Result<Vec<CertificateDer<'static>>> {
 
 /// Verifies a server's certificate as usual, but asks for the role `store` in place of a host name.
 #[derive(Debug)]
-struct StoreVerifier {
+struct StoreCertVerifier {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
 }
 
-impl StoreVerifier {
+impl StoreCertVerifier {
     fn verify(
         &self,
         certificate: &CertificateDer<'_>,
@@ -233,7 +233,7 @@ impl StoreVerifier {
     }
 }
 
-impl ServerCertVerifier for StoreVerifier {
+impl ServerCertVerifier for StoreCertVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

@@ -1,7 +1,7 @@
 //! The node's [`ClusterClient`]. All code but the Redis frontend reaches ranges through it.
 //!
 //! This file only sends, waits and reads the clock. The router decides on retries: [`SingleCall`] for a client's command,
-//! which takes effect at most once, and [`ControlCall`] for heartbeats, placement commands and admin commands.
+//! which takes effect at most once, and [`ControlPlaneCall`] for heartbeats, placement commands and admin commands.
 
 use super::identity::address_book::AddressBook;
 use crate::responses::{once, ResponseQueue};
@@ -14,17 +14,17 @@ use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::{admin_command, AdminCommand, PlacementReply};
 use rangekv_proto::{
     EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestBody, RequestError,
-    RequestStreamTag, Response, Route, StoreId, TraceMark, UserTag, PLACEMENT_RANGE,
+    RequestStreamTag, Response, Route, StoreId, TraceMark, UserNameHash, PLACEMENT_RANGE,
 };
 use rangekv_router::cache::{RequestTarget, SharedRouteCache};
 use rangekv_router::client::ClusterClient;
-use rangekv_router::control::ControlCall;
+use rangekv_router::control::ControlPlaneCall;
 use rangekv_router::dispatch::{RangeCommand, SingleCall};
 use rangekv_router::retry::RouterError;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::run::{TxnIo, TxnResult};
 use rangekv_router::txn::work::TxnWork;
-use rangekv_router::txn::{SharedTxnState, TxnRun};
+use rangekv_router::txn::{SharedTxnState, TxnCoordinator};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,16 +38,16 @@ const TRY_TIME_MAX: Duration = Duration::from_secs(2);
 pub struct Client {
     pub(crate) world: Arc<dyn World>,
     pub(crate) machine: Arc<dyn LocalMachine>,
-    pub(crate) stores: Arc<dyn Stores>,
+    pub(crate) stores: Arc<dyn StoreSender>,
     pub(crate) cache: Arc<SharedRouteCache>,
     pub(crate) book: Arc<AddressBook>,
     pub(crate) transactions: Arc<SharedTxnState>,
     pub(crate) time_budget: Duration,
-    pub(crate) user: Option<UserTag>,
+    pub(crate) user: Option<UserNameHash>,
 }
 
 /// Abandons a call if its future is dropped before its end.
-struct AbandonOnDrop<'a>(&'a mut SingleCall, &'a dyn Stores);
+struct AbandonOnDrop<'a>(&'a mut SingleCall, &'a dyn StoreSender);
 
 impl Drop for AbandonOnDrop<'_> {
     fn drop(&mut self) {
@@ -101,7 +101,7 @@ impl ClusterClient for Client {
             sink: &sink,
         };
         let deadline_ms = io().now_ms + self.time_budget.as_millis() as u64;
-        let mut run = TxnRun::new(self.transactions.clone(), work, deadline_ms);
+        let mut run = TxnCoordinator::new(self.transactions.clone(), work, deadline_ms);
         run.trace(trace::mark());
         let mut ended = run.begin(io());
         loop {
@@ -136,7 +136,7 @@ impl Client {
     }
 
     /// The same client, whose slow commands count towards the share of `user`. Dropping a read cancels it at its leader.
-    pub fn for_user(&self, user: UserTag) -> Client {
+    pub fn for_user(&self, user: UserNameHash) -> Client {
         Client {
             user: Some(user),
             ..self.clone()
@@ -290,7 +290,7 @@ impl Client {
         self.repeat(range, call, repeatable, within).await
     }
 
-    /// Sends a call for each try of a [`ControlCall`], until one is answered or the time is up.
+    /// Sends a call for each try of a [`ControlPlaneCall`], until one is answered or the time is up.
     async fn repeat(
         &self,
         range: RangeId,
@@ -299,7 +299,7 @@ impl Client {
         within: Duration,
     ) -> Result<Bytes, RouterError> {
         let deadline_ms = self.world.now_ms() + within.as_millis() as u64;
-        let mut tries = ControlCall::new(range, repeatable, deadline_ms);
+        let mut tries = ControlPlaneCall::new(range, repeatable, deadline_ms);
         loop {
             let known = || self.book.all().into_keys().collect();
             let chosen = tries.choose(&self.cache.snapshot().cache, known);

@@ -8,10 +8,10 @@
 use crate::Node;
 use bytes::Bytes;
 use futures::future::{join4, join_all};
-use rangekv_model_redis::internal::gc::{command_for, GcPage};
+use rangekv_model_redis::internal::gc::{command_for, GcPageResult};
 use rangekv_model_redis::layout::keys::{self, ClosedDatabases};
 use rangekv_proto::{EvaluatorId, RangeDescriptor};
-use rangekv_store::engine::statistics::IndexPage;
+use rangekv_store::engine::statistics::GcIndexPage;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,19 +90,19 @@ async fn recount(node: &Arc<Node>) {
 }
 
 /// The records that a pass may remove.
-struct RemovalScope {
+struct GcScope {
     /// The ranges that this store leads, in key order, with their terms.
     led: Vec<(RangeDescriptor, u64)>,
     /// The databases that are left out (closed-while-loading).
     closed: ClosedDatabases,
 }
 
-impl RemovalScope {
-    fn of(node: &Arc<Node>) -> Arc<RemovalScope> {
+impl GcScope {
+    fn of(node: &Arc<Node>) -> Arc<GcScope> {
         let closed = node.backups.closed.redis();
         let mut led = node.led_data();
         led.sort_unstable_by(|a, b| a.0.start.cmp(&b.0.start));
-        Arc::new(RemovalScope { led, closed })
+        Arc::new(GcScope { led, closed })
     }
 
     fn is_open(&self, key: &[u8]) -> bool {
@@ -165,12 +165,12 @@ async fn collect(node: &Arc<Node>) {
 /// Goes through an index once, and collects the garbage of the keys that it names. Returns the pause until the next pass.
 async fn pass(
     node: &Arc<Node>,
-    find: impl Fn(&Node, &RemovalScope, &[u8]) -> Result<IndexPage, String> + Copy + Send + 'static,
+    find: impl Fn(&Node, &GcScope, &[u8]) -> Result<GcIndexPage, String> + Copy + Send + 'static,
 ) -> Duration {
     let (mut next, mut removed) = (Some(Bytes::new()), 0);
     // A read of a damaged file would end the process (damage-is-noted).
     while let Some(start) = next.filter(|_| node.engine.damage().is_none()) {
-        let (scope, began, before) = (RemovalScope::of(node), node.world.uptime(), removed);
+        let (scope, began, before) = (GcScope::of(node), node.world.uptime(), removed);
         let own = scope.clone();
         let Some(Ok(found)) = blocking(node, move |node| {
             // The statistics learn of a write when it leaves the write buffer. Else the worker might have to move the last page's deletions.
@@ -228,7 +228,7 @@ pub(crate) async fn collect_garbage(
         let Some(reply) = node.write_redis(range, term, command).await else {
             break;
         };
-        let Some(page) = GcPage::parse(&reply) else {
+        let Some(page) = GcPageResult::parse(&reply) else {
             tracing::warn!(range = range.id.0, ?reply, "garbage can't be removed");
             break;
         };

@@ -5,7 +5,7 @@
 //!
 //! In reading order:
 //! - [`identity`] gets an empty store its membership, by [`rpc`]s. A member is a [`Node`].
-//! - [`client`] sends commands and [`transactions`] to ranges, and the [`sequencer`] batches hot ones. [`tables`] is DynamoDB's backend over it.
+//! - [`client`] sends commands and transactions to ranges (see also [`txn_recovery`]), and the [`sequencer`] batches hot ones. [`tables`] is DynamoDB's backend over it.
 //!   [`redis`] has `WAIT`, `CLUSTER METARAFT` and the strings of the HTTP frontend.
 //! - [`placement`] has both ends of heartbeats. [`sentinel_master`] and [`sentinel`] choose the store to which clients are sent.
 //! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the node's part in backups.
@@ -32,7 +32,7 @@ pub mod client;
 pub mod redis;
 pub mod sequencer;
 pub mod tables;
-pub mod transactions;
+pub mod txn_recovery;
 
 pub mod placement;
 pub mod sentinel;

@@ -20,12 +20,12 @@ pub mod lease;
 use super::identity::atomic_file::{self, DurableFileError};
 use crate::admin::ClusterAdmin;
 use crate::bugs::is_planted;
-use crate::identity::address_book::{with_registered, StoreEntry};
+use crate::identity::address_book::{with_registered, AddressBookEntry};
 use crate::world::{DataDirFiles, World};
 use crate::Node;
 use bytes::Bytes;
 use futures::future::join_all;
-use lease::{LeaseWatcher, Quorum};
+use lease::{LeaseWatcher, MetadataQuorum};
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_proto::hex::{hex, unhex};
@@ -195,7 +195,8 @@ impl MetadataCache {
         let mine = self.known().set;
         let (known, asked) = (mine.revision, node.world.uptime());
         let read = Kind::ReadMetadata(ReadMetadata { known });
-        let reply = node.client.read_placement(read, within).await?;
+        // The main link may be full of writes for longer than the lease lasts.
+        let reply = node.heartbeats.reports.read_placement(read, within).await?;
         let Some(stored) = reply.metadata else {
             return Err(RouterError::Invalid(reply.error));
         };
@@ -206,7 +207,7 @@ impl MetadataCache {
             let revision = stored.revision;
             self.adopt_in_background(node, stored, true).await;
             if self.latest().revision >= revision {
-                self.renew(Quorum::PlacementRange, asked);
+                self.renew(MetadataQuorum::PlacementRange, asked);
             }
         }
         Ok(self.known().set)
@@ -266,9 +267,9 @@ impl MetadataCache {
             return None;
         }
         if lacking.iter().any(|it| stores[it].is_counted()) {
-            self.renew(Quorum::Majority { has_lease }, began);
+            self.renew(MetadataQuorum::Majority { has_lease }, began);
         } else {
-            self.renew(Quorum::AllStores, began);
+            self.renew(MetadataQuorum::AllStores, began);
         }
         Some(lacking)
     }
@@ -335,7 +336,7 @@ impl MetadataCache {
 
 /// Whether `holders` are sure to be a majority of the stores. Placement nodes, which have no Redis frontend, don't count: stores are to serve
 /// without them. A node whose frontends are not known yet may be either, so it only raises the number that is needed.
-fn is_sure_majority(book: &BTreeMap<StoreId, StoreEntry>, holders: &[StoreId]) -> bool {
+fn is_sure_majority(book: &BTreeMap<StoreId, AddressBookEntry>, holders: &[StoreId]) -> bool {
     let holders = holders.iter().filter_map(|it| book.get(it));
     let stores = book.values().filter(|it| it.is_counted());
     2 * holders.filter(|it| !it.redis.is_empty()).count() > stores.count()
@@ -347,14 +348,14 @@ mod tests {
 
     #[test]
     fn a_majority_is_one_whatever_the_unknown_nodes_are() {
-        let entry = |incarnation, redis: &str| StoreEntry {
+        let entry = |incarnation, redis: &str| AddressBookEntry {
             incarnation,
             redis: redis.into(),
-            ..StoreEntry::default()
+            ..AddressBookEntry::default()
         };
         let (store, placement, unknown) = (entry(7, "a:6379"), entry(7, ""), entry(0, ""));
-        let has_majority = |nodes: [&StoreEntry; 3], holders: u64| {
-            let book = (1..).map(StoreId).zip(nodes.map(StoreEntry::clone));
+        let has_majority = |nodes: [&AddressBookEntry; 3], holders: u64| {
+            let book = (1..).map(StoreId).zip(nodes.map(AddressBookEntry::clone));
             is_sure_majority(&book.collect(), &Vec::from_iter((1..=holders).map(StoreId)))
         };
         assert!(!has_majority([&store, &unknown, &unknown], 1));
@@ -372,11 +373,11 @@ mod tests {
             redis_address: "a:6379".into(),
             ..StoreRecord::default()
         };
-        let known = [1, 2, 3].map(|it| (StoreId(it), StoreEntry::from(&record(it))));
+        let known = [1, 2, 3].map(|it| (StoreId(it), AddressBookEntry::from(&record(it))));
         let mut book = BTreeMap::from(known);
-        let given_up = StoreEntry {
+        let given_up = AddressBookEntry {
             is_given_up: true,
-            ..StoreEntry::default()
+            ..AddressBookEntry::default()
         };
         book.insert(StoreId(4), given_up);
         let two_suffice = |registered: &[StoreRecord]| {

@@ -8,7 +8,7 @@ use crate::client::{request, Client, REQUEST_TIME_MAX};
 use crate::consistency::{self, ConsistencyChecker};
 use crate::eviction::{self, EvictionState};
 use crate::gc;
-use crate::health::monitor::LocalFindings;
+use crate::health::monitor::StoreHealthFindings;
 use crate::identity::address_book::AddressBook;
 use crate::identity::membership::Membership;
 use crate::identity::{bootstrap, join, rejoin, DataDirError, Identity, SeedAddresses};
@@ -16,7 +16,7 @@ use crate::jobs::{self, JobRegistry};
 use crate::metadata::MetadataCache;
 use crate::placement::heartbeat::{self, HeartbeatSender, HeartbeatTrigger};
 use crate::placement::PlacementServer;
-use crate::transactions::{self, RecoveryQueue};
+use crate::txn_recovery::{self, RecoveryQueue};
 use crate::world::{LocalMachine, World};
 use anyhow::Context;
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use rangekv_pd::bootstrap::preferred_leader;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId, RequestBody, Route, PLACEMENT_RANGE};
 use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::retry::RetryPolicy;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::SharedTxnState;
 use rangekv_store::engine::statistics::StatisticsEngine;
 use rangekv_store::engine::StateEngine;
@@ -51,15 +51,15 @@ pub struct NodeParts {
     pub shared: Arc<StoreShared>,
     pub engine: Arc<dyn StateEngine>,
     pub statistics: Arc<StatisticsEngine>,
-    pub stores: Arc<dyn Stores>,
+    pub stores: Arc<dyn StoreSender>,
     /// The same stores, over links whose replies are read while the worker is busy.
-    pub heartbeat_stores: Arc<dyn Stores>,
+    pub heartbeat_stores: Arc<dyn StoreSender>,
     pub heartbeat_trigger: Arc<HeartbeatTrigger>,
     pub placement: Arc<PlacementServer>,
     /// What the store's data models heed of restores.
     pub closed: Arc<ClosedScopes>,
     pub eviction: Arc<EvictionState>,
-    /// The signal of the store's [`NotifyingPlacementModel`](crate::placement::writes::NotifyingPlacementModel).
+    /// The signal of the store's [`NotifyingPlacementModel`](crate::placement::notifying_model::NotifyingPlacementModel).
     pub placement_writes: Arc<Notify>,
     /// Identifies this process to other stores.
     pub boot_id: u64,
@@ -85,7 +85,7 @@ pub struct Node {
     /// The layer of `engine` that counts its records.
     pub statistics: Arc<StatisticsEngine>,
     /// Sends single requests to any store, without retries.
-    pub stores: Arc<dyn Stores>,
+    pub stores: Arc<dyn StoreSender>,
     /// The router's routes.
     pub cache: Arc<SharedRouteCache>,
     /// Transactions across ranges. Their times are milliseconds of [`World::uptime`].
@@ -107,7 +107,7 @@ pub struct Node {
     /// How long ago the keys that [garbage collection](gc) is removing have expired.
     pub expiry_lag_ms: AtomicU64,
     /// What is wrong with this store.
-    pub health: LocalFindings,
+    pub health: StoreHealthFindings,
     /// Whether this node has access keys of its own, from `--dynamo-credentials-file`.
     pub has_own_keys: bool,
 }
@@ -156,7 +156,7 @@ impl Node {
             consistency: ConsistencyChecker::default(),
             activity: StoreActivity::default(),
             expiry_lag_ms: AtomicU64::default(),
-            health: LocalFindings::default(),
+            health: StoreHealthFindings::default(),
             book: membership.book.clone(),
             shared: parts.shared,
             engine: parts.engine,
@@ -193,7 +193,7 @@ impl Node {
     /// The tasks that look after the data.
     pub fn data_tasks(self: &Arc<Self>) -> Vec<Task> {
         vec![
-            forever(transactions::resolve(self.clone())),
+            forever(txn_recovery::resolve(self.clone())),
             forever(MetadataCache::run(self.clone())),
             forever(gc::run(self.clone())),
             forever(eviction::run(self.clone())),

@@ -1,7 +1,7 @@
 //! Calls to the address of another process, which need not be a member of the cluster. Members also have
 //! [`PeerCall`](rangekv_proto::PeerCall)s, which travel on their links.
 
-use crate::identity::peers::PeerIntroduction;
+use crate::identity::discovery::PeerIdentityReply;
 use crate::world::World;
 use prost::Message;
 use rangekv_proto::internal::{
@@ -63,7 +63,7 @@ impl Peer {
     }
 
     /// Asks the status port of a placement node who it is. The reply is JSON.
-    pub async fn introduce(self, world: &dyn World) -> Result<PeerIntroduction, Status> {
+    pub async fn introduce(self, world: &dyn World) -> Result<PeerIdentityReply, Status> {
         let json = world.call(self, Rpc::Introduce, QUESTION_TIME_MAX).await?;
         serde_json::from_slice(&json).map_err(|error| {
             Status::internal(format!(

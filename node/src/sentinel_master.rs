@@ -6,7 +6,7 @@
 //! Clients that subscribe to `+switch-master` cut their connections when they learn of another master, by that message or by asking, and
 //! send their unanswered commands again. So while a node has such subscribers, it names the same store for as long as that one serves.
 
-use crate::identity::address_book::StoreEntry;
+use crate::identity::address_book::AddressBookEntry;
 use crate::Node;
 use rangekv_pd::state::StoreState;
 use rangekv_proto::StoreId;
@@ -18,9 +18,9 @@ use std::time::Duration;
 /// A store that the placement driver has answered so lately is not cut off.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// Whether the `reached` stores are a majority of `me` and those that [count](StoreEntry::is_counted).
+/// Whether the `reached` stores are a majority of `me` and those that [count](AddressBookEntry::is_counted).
 fn includes_majority(
-    book: &BTreeMap<StoreId, StoreEntry>,
+    book: &BTreeMap<StoreId, AddressBookEntry>,
     me: StoreId,
     reached: impl Fn(StoreId) -> bool,
 ) -> bool {
@@ -132,10 +132,10 @@ mod tests {
 
     /// Whether store 1 has a majority if it reaches the stores up to `last`. Each store is given by its incarnation and Redis address.
     fn has_majority(stores: &[(u64, &str)], last: u64) -> bool {
-        let entries = stores.iter().map(|&(incarnation, redis)| StoreEntry {
+        let entries = stores.iter().map(|&(incarnation, redis)| AddressBookEntry {
             incarnation,
             redis: redis.into(),
-            ..StoreEntry::default()
+            ..AddressBookEntry::default()
         });
         let book = BTreeMap::from_iter((1..).map(StoreId).zip(entries));
         includes_majority(&book, StoreId(1), |it| it.0 <= last)

@@ -3,7 +3,7 @@
 use crate::Node;
 use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response};
-use rangekv_router::outgoing::BufferedStores;
+use rangekv_router::outgoing::BatchingSender;
 use rangekv_router::txn::group_commit::{GroupCommit, GroupMember};
 use rangekv_router::txn::run::TxnIo;
 use rangekv_router::txn::sequencer::{MemberDecoder, Sequencer};
@@ -60,7 +60,7 @@ pub struct SequencerDriver {
     sequencer: Sequencer,
     groups: GroupCommit,
     /// So a group's `Commit` shares its frames and log entries with the `Prepare` of the next one.
-    outgoing: BufferedStores,
+    outgoing: BatchingSender,
     clock: Arc<dyn Fn() -> u64 + Send + Sync>,
     sink: Arc<dyn ReplySink>,
 }
@@ -82,7 +82,7 @@ impl SequencerDriver {
         ];
         SequencerDriver {
             groups: GroupCommit::new(node.transactions.clone()),
-            outgoing: BufferedStores::new(node.stores.clone()),
+            outgoing: BatchingSender::new(node.stores.clone()),
             clock: clock.clone(),
             sequencer: Sequencer::new(
                 node.transactions.clone(),

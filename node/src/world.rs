@@ -2,7 +2,7 @@
 //! `tests/sim/src/world/` for the simulation.
 //!
 //! A process has its [`World`] and its [`DataDirFiles`] from the start. A member of a cluster also has a [`LocalMachine`], and reaches all stores
-//! through the router's [`Stores`](rangekv_router::stores::Stores). Archives and buckets are its
+//! through the router's [`StoreSender`](rangekv_router::stores::StoreSender). Archives and buckets are its
 //! [`ExternalStorage`](crate::backups::storage::ExternalStorage).
 
 use crate::backups::barriers::ActiveBarrier;

@@ -21,7 +21,7 @@ const QUIET_MS: u64 = 30_000;
 
 /// The ranges that cross-range transactions use, and the decision whether to co-locate their leaders.
 #[derive(Debug, Default)]
-pub struct Affinity {
+pub struct RangeAffinity {
     /// The participants and the quiet ranges between them, each with the time at which it last was one.
     members: BTreeMap<RangeId, u64>,
     colocated_until_ms: u64,
@@ -31,7 +31,7 @@ pub struct Affinity {
     overload: Option<(u64, u64)>,
 }
 
-impl Affinity {
+impl RangeAffinity {
     /// Takes in a round. If transactions are most of the work, other leaders would help little, so no store counts as overloaded.
     pub fn observe(&mut self, now_ms: u64, view: &ClusterView, are_most_work: bool) {
         self.find_members(now_ms, view);

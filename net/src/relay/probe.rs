@@ -43,18 +43,18 @@ const SUSPECT_PAUSE: Duration = Duration::from_secs(1);
 const ROUNDS_REMEMBERED: u32 = 60;
 
 /// The ways that a task is probing, by the address of their store. Only a change of `is_dead` wakes the links that watch them.
-pub(crate) type SuspectWays = watch::Sender<BTreeMap<String, WayState>>;
+pub(crate) type SuspectWays = watch::Sender<BTreeMap<String, PathProbeState>>;
 
 /// The state of a way that is being probed.
 #[derive(Default)]
-pub(crate) struct WayState {
+pub(crate) struct PathProbeState {
     pub is_dead: bool,
     /// A connection has failed since the latest probes began.
     has_failed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ProbeResult {
+enum PathProbeResult {
     Echoed,
     /// The greeting was answered, but the echo has stalled, broken off, or differs.
     Stalled,
@@ -64,7 +64,7 @@ enum ProbeResult {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum PathHealth {
     Sound,
     Faulty,
     Unknown,
@@ -72,22 +72,22 @@ enum Verdict {
 
 /// The verdicts that a way needs before it is used again.
 #[derive(Default)]
-struct WayHistory {
+struct PathHealthHistory {
     /// Sound verdicts in a row.
     passes: u32,
     /// Rounds until its latest fault is forgotten; 0 = it is not dead.
     rounds_left: u32,
 }
 
-impl WayHistory {
-    fn is_dead_after(&mut self, verdict: Verdict) -> bool {
-        self.passes = if verdict == Verdict::Sound {
+impl PathHealthHistory {
+    fn is_dead_after(&mut self, verdict: PathHealth) -> bool {
+        self.passes = if verdict == PathHealth::Sound {
             self.passes + 1
         } else {
             0
         };
         self.rounds_left = match verdict {
-            Verdict::Faulty => ROUNDS_REMEMBERED,
+            PathHealth::Faulty => ROUNDS_REMEMBERED,
             _ if self.passes >= PROBES => 0,
             _ => self.rounds_left.saturating_sub(1),
         };
@@ -132,7 +132,7 @@ impl Dialer {
 
     /// Probes for as long as the way is dead, or its connections fail.
     async fn watch_way(self, address: String) {
-        let mut history = WayHistory::default();
+        let mut history = PathHealthHistory::default();
         while self.has_more_to_probe(&address) {
             let direct = || probe(&self, ANSWER_TIME_MAX, || tcp(&address));
             let tunnel = || async {
@@ -143,7 +143,7 @@ impl Dialer {
             let is_dead = history.is_dead_after(judge(direct, relayed).await);
             if is_dead != self.is_way_dead(&address) {
                 tracing::warn!(address, is_dead, "the direct way to a store has changed");
-                let note = |way: &mut WayState| way.is_dead = is_dead;
+                let note = |way: &mut PathProbeState| way.is_dead = is_dead;
                 self.relays
                     .ways
                     .send_modify(|ways| drop(ways.entry(address.clone()).and_modify(note)));
@@ -178,13 +178,13 @@ pub async fn echo(mut stream: MaybeTlsStream) -> io::Result<()> {
 }
 
 /// One round of probes. The way is faulty if it fails twice although its store is alive.
-async fn judge<D: Future<Output = ProbeResult>, R: Future<Output = ProbeResult>>(
+async fn judge<D: Future<Output = PathProbeResult>, R: Future<Output = PathProbeResult>>(
     direct: impl Fn() -> D,
     relayed: impl FnOnce() -> R,
-) -> Verdict {
-    use ProbeResult::*;
+) -> PathHealth {
+    use PathProbeResult::*;
     let is_faulty = match direct().await {
-        Echoed | Refused => return Verdict::Sound,
+        Echoed | Refused => return PathHealth::Sound,
         Stalled => direct().await == Stalled,
         // With TLS, the handshake itself may need a large packet.
         Unanswered => {
@@ -193,9 +193,9 @@ async fn judge<D: Future<Output = ProbeResult>, R: Future<Output = ProbeResult>>
         }
     };
     if is_faulty {
-        Verdict::Faulty
+        PathHealth::Faulty
     } else {
-        Verdict::Unknown
+        PathHealth::Unknown
     }
 }
 
@@ -203,23 +203,23 @@ async fn probe<F: Future<Output = io::Result<TcpStream>>>(
     dialer: &Dialer,
     answered_within: Duration,
     connect: impl Fn() -> F,
-) -> ProbeResult {
+) -> PathProbeResult {
     let hello = [&MAGIC_PROBE[..], &[0; StoreHandshake::BYTES]].concat();
     let connecting = dialer.secure(Some(LINK), || async { Ok((connect().await?, None)) });
     let began = Instant::now();
     let stream = match timeout(answered_within, link::greet(connecting, &hello)).await {
         Ok(Ok(Ok(stream))) => stream,
-        Ok(Ok(Err(_))) => return ProbeResult::Refused,
+        Ok(Ok(Err(_))) => return PathProbeResult::Refused,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
-            return ProbeResult::Refused
+            return PathProbeResult::Refused
         }
-        Ok(Err(_)) | Err(_) => return ProbeResult::Unanswered,
+        Ok(Err(_)) | Err(_) => return PathProbeResult::Unanswered,
     };
     match exchange(stream, STALL_MIN + 2 * began.elapsed()).await {
-        Ok(()) => ProbeResult::Echoed,
+        Ok(()) => PathProbeResult::Echoed,
         Err(error) => {
             tracing::debug!(%error, "the echo of a probe has failed");
-            ProbeResult::Stalled
+            PathProbeResult::Stalled
         }
     }
 }
@@ -249,7 +249,7 @@ async fn exchange(stream: MaybeTlsStream, stall_max: Duration) -> io::Result<()>
 
 #[cfg(test)]
 mod tests {
-    use super::ProbeResult::*;
+    use super::PathProbeResult::*;
     use super::*;
     use std::cell::RefCell;
     use std::future::ready;
@@ -280,14 +280,14 @@ mod tests {
             let results = RefCell::new(direct.into_iter());
             let direct = || ready(results.borrow_mut().next().unwrap());
             let verdict = judge(direct, || ready(relayed)).await;
-            assert_eq!(verdict == Verdict::Faulty, expected, "{case}");
+            assert_eq!(verdict == PathHealth::Faulty, expected, "{case}");
         }
     }
 
     #[test]
     fn a_dead_way_needs_proof_or_a_long_time() {
-        use Verdict::*;
-        let mut history = WayHistory::default();
+        use PathHealth::*;
+        let mut history = PathHealthHistory::default();
         let verdicts = [
             Unknown, Faulty, Sound, Sound, Unknown, Unknown, Unknown, Sound, Sound, Sound,
         ];

@@ -3,7 +3,7 @@
 //! Each node makes columns of its own work, and adds those of all others to its history. So the history outlives any node.
 
 use rangekv_model::database::Database;
-use rangekv_model::keyspace::TABLE_TAG;
+use rangekv_model::hashed_spans::TABLE_TAG;
 use rangekv_model::slots;
 use rangekv_proto::backup::Deletion;
 use rangekv_proto::hex::hex;
@@ -43,15 +43,15 @@ pub fn band_of(key: &[u8]) -> Option<String> {
 
 /// Counts and latencies of the answers to clients.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-pub struct AnswerStats {
+pub struct ResponseStats {
     pub requests: u64,
     pub errors: u64,
     /// The answers to commands that do not block, in each bucket of [`LATENCY_BOUNDS_US`](rangekv_router_redis::metrics::LATENCY_BOUNDS_US).
     pub latencies: Vec<u64>,
 }
 
-impl AnswerStats {
-    pub fn add(&mut self, other: &AnswerStats) {
+impl ResponseStats {
+    pub fn add(&mut self, other: &ResponseStats) {
         self.requests += other.requests;
         self.errors += other.errors;
         self.latencies
@@ -60,10 +60,10 @@ impl AnswerStats {
     }
 
     /// What was added since `earlier`.
-    pub fn since(&self, earlier: &AnswerStats) -> AnswerStats {
+    pub fn since(&self, earlier: &ResponseStats) -> ResponseStats {
         let before = earlier.latencies.iter().chain(std::iter::repeat(&0));
         let added = zip(&self.latencies, before).map(|(now, before)| now.saturating_sub(*before));
-        AnswerStats {
+        ResponseStats {
             requests: self.requests - earlier.requests,
             errors: self.errors - earlier.errors,
             latencies: added.collect(),
@@ -92,12 +92,12 @@ pub struct LoadInterval {
     /// Since the Unix epoch.
     pub start_ms: u64,
     pub length_ms: u64,
-    pub answered: AnswerStats,
+    pub answered: ResponseStats,
     /// By [`band_of`]. All but the waits follow from samples.
     pub heat: BTreeMap<String, LoadTotals>,
     /// The ids of ranges.
     pub events: BTreeMap<RangeEvent, BTreeSet<u64>>,
-    /// On their way from a store into [`History::deletions`].
+    /// On their way from a store into [`LoadHistory::deletions`].
     #[serde(default)]
     pub deletions: Vec<Deletion>,
 }
@@ -134,7 +134,7 @@ impl LoadInterval {
 
 /// The cluster's load over the last twelve hours, as one column for each interval.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-pub struct History {
+pub struct LoadHistory {
     /// By their starts.
     pub columns: BTreeMap<u64, LoadInterval>,
     /// The start of each store's last column that was added.
@@ -144,7 +144,7 @@ pub struct History {
     pub deletions: Vec<Deletion>,
 }
 
-impl History {
+impl LoadHistory {
     /// Adds a column that `store` has made, unless it has that already.
     pub fn add(&mut self, store: u64, column: LoadInterval) {
         let (added_ms, now_ms) = (self.added_ms.entry(store).or_default(), column.start_ms);
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn each_column_counts_once_and_old_ones_are_joined_and_dropped() {
-        let mut history = History::default();
+        let mut history = LoadHistory::default();
         for start_ms in (1..=13 * HOUR_MS / COLUMN_MS).map(|n| n * COLUMN_MS) {
             for store in [1, 2, 2] {
                 let heat = [("2000".into(), [1, 0, 0, 0])].into();

@@ -26,13 +26,13 @@ const FRESH: Duration = Duration::from_secs(3);
 
 /// The state of the search.
 #[derive(Default)]
-pub struct LargestKeys {
-    state: Mutex<State>,
+pub struct LargestKeyScanner {
+    state: Mutex<KeyScanState>,
     scan_ended: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct KeyScanState {
     /// Lock keys with their bytes, the largest first.
     found: Vec<(Bytes, u64)>,
     is_scanning: bool,
@@ -54,9 +54,9 @@ fn begin_scan(node: &Arc<Node>) -> bool {
     let mut state = node.activity.largest.state.lock();
     let has_passed = |until| node.world.uptime() > until;
     if !state.is_scanning && state.fresh_until.is_none_or(has_passed) {
-        *state = State {
+        *state = KeyScanState {
             is_scanning: true,
-            ..State::default()
+            ..KeyScanState::default()
         };
         node.world.spawn(scan(node.clone()));
     }
@@ -74,7 +74,7 @@ struct LockKeySize {
     is_one_record: bool,
 }
 
-impl LargestKeys {
+impl LargestKeyScanner {
     fn offer(&self, current: &LockKeySize) {
         let found = &mut self.state.lock().found;
         let at = found.partition_point(|it| it.1 >= current.bytes);

@@ -9,7 +9,7 @@ pub mod largest_keys;
 
 use crate::Node;
 use bytes::Bytes;
-use history::{band_of, AnswerStats, History, LoadInterval, RangeEvent, COLUMN_MS};
+use history::{band_of, LoadHistory, LoadInterval, RangeEvent, ResponseStats, COLUMN_MS};
 use key_load::KeyLoad;
 use parking_lot::Mutex;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
@@ -27,24 +27,24 @@ const OWN_COLUMNS: usize = 60;
 /// This store's recent load, and its most used and largest keys.
 #[derive(Default)]
 pub struct StoreActivity {
-    recent: Mutex<RecentActivity>,
+    recent: Mutex<ActivityWindow>,
     /// Of the whole cluster.
-    pub history: Mutex<History>,
+    pub history: Mutex<LoadHistory>,
     /// It knows its clients and their slow commands. Set when it opens; a placement node has none.
     pub redis_frontend: OnceLock<Weak<RedisFrontend>>,
     /// The requests of this node's DynamoDB frontend, by table.
     pub tables: TenantLoads,
-    largest: largest_keys::LargestKeys,
+    largest: largest_keys::LargestKeyScanner,
     deletions: Mutex<deletions::DeletionRecorder>,
     /// The elections that this store has won since its start. Transfers don't count.
     pub(crate) elections: Counter,
 }
 
 #[derive(Default)]
-struct RecentActivity {
+struct ActivityWindow {
     present: LoadInterval,
     /// The frontends' counters when it began.
-    answered: AnswerStats,
+    answered: ResponseStats,
     /// Oldest first.
     columns: VecDeque<LoadInterval>,
     /// By lock key. Its periods are the columns.
@@ -53,7 +53,7 @@ struct RecentActivity {
     ranges: BTreeMap<RangeId, RangeDescriptor>,
 }
 
-impl RecentActivity {
+impl ActivityWindow {
     fn add(&mut self, lock_key: Bytes, load: KeyLoad) {
         let Some(band) = band_of(&lock_key) else {
             return;
@@ -88,7 +88,12 @@ fn events_between(
 impl StoreActivity {
     /// Takes in what has happened since the last call, which should be a second ago. `now_ms` is the cluster's time. Returns whether a
     /// column has ended.
-    pub fn record(&self, node: &Node, now_ms: u64, answered: impl FnOnce() -> AnswerStats) -> bool {
+    pub fn record(
+        &self,
+        node: &Node,
+        now_ms: u64,
+        answered: impl FnOnce() -> ResponseStats,
+    ) -> bool {
         let (notes, routes) = (node.shared.metrics.activity.take(), node.shared.routes());
         let mut recent = self.recent.lock();
         let start_ms = now_ms / COLUMN_MS * COLUMN_MS;

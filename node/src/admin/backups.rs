@@ -13,9 +13,9 @@ use prost::Message;
 use rangekv_backup::closed_scopes::{self, CLUSTER};
 use rangekv_backup::restore::silent_ms;
 use rangekv_backup::time_text;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::record_key;
-use rangekv_model_redis::{answer::RangeAnswer, internal::InternalCommand, reply};
+use rangekv_model_redis::{internal::InternalCommand, range_answer::RangeAnswer, reply};
 use rangekv_proto::backup::restore_keys::Key;
 use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
 use rangekv_proto::internal::placement_command::Kind;
@@ -149,7 +149,7 @@ impl ClusterAdmin<'_> {
             let put = InternalCommand::PutIf.arg();
             vec![put, key.name, key.value, key.expected]
         };
-        let command = encode_command(Protocol::Resp2, db, &args);
+        let command = encode_command(RespVersion::Resp2, db, &args);
         let command = RangeCommand::at(at, EvaluatorId::REDIS, reads, command);
         let client = self.node.client.within(LOAD_TIME_MAX);
         match client.command(command).await {

@@ -3,13 +3,13 @@
 //! Invariant: a caller that may not read keys gets the names of commands and nodes, and numbers. It gets nothing that a client has chosen.
 
 use super::hot_keys::{top, SHOWN};
-use super::names::shown;
+use super::key_names::shown;
 use super::wire::CtlCommand;
 use super::ClusterAdmin;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::table::spec;
-use rangekv_router_redis::session::{ClientOrigin, ClientUsage, SlowEntry};
+use rangekv_router_redis::session::{ClientIdentity, ClientUsage, SlowEntry};
 use serde::{Deserialize, Serialize};
 use std::sync::Weak;
 
@@ -18,13 +18,13 @@ const SLOW_AGE_MAX_S: i64 = 3_600;
 
 /// The lists of one node or of all, each in descending order.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClientLoad {
+pub struct ClientLoadReport {
     /// By their time. They are the entries of the last hour that `SLOWLOG` still has.
     pub slowest: Vec<SlowCommand>,
     /// By commands in the last minute.
-    pub most_commands: Vec<ClientInfo>,
+    pub most_commands: Vec<ClientGroupStats>,
     /// By bytes received and sent in the last minute.
-    pub most_bytes: Vec<ClientInfo>,
+    pub most_bytes: Vec<ClientGroupStats>,
     /// The names of the stores that have not answered.
     pub missing: Vec<String>,
     /// The caller's role may read keys. Otherwise all arguments, addresses and names of clients and users are empty.
@@ -52,7 +52,7 @@ pub struct SlowCommand {
 
 /// All connections to one node that have the same host, name and user.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct ClientInfo {
+pub struct ClientGroupStats {
     /// The node's name.
     pub node: String,
     /// Of the busiest of the connections, which may be closed by now.
@@ -79,11 +79,11 @@ impl SlowCommand {
     }
 }
 
-impl ClientLoad {
+impl ClientLoadReport {
     /// Sorts the lists, and keeps their beginnings.
-    fn ranked(self) -> ClientLoad {
-        let bytes = |it: &ClientInfo| it.received_bytes + it.sent_bytes;
-        ClientLoad {
+    fn ranked(self) -> ClientLoadReport {
+        let bytes = |it: &ClientGroupStats| it.received_bytes + it.sent_bytes;
+        ClientLoadReport {
             // With a threshold of 0, the log has commands that took less than a microsecond.
             slowest: top(self.slowest, SHOWN, |it| it.took_us.max(1)),
             most_commands: top(self.most_commands, SHOWN, |it| it.commands),
@@ -104,10 +104,10 @@ impl ClientLoad {
 }
 
 /// The lists of this node.
-pub fn of_node(node: &Node) -> ClientLoad {
-    let mut load = ClientLoad {
+pub fn of_node(node: &Node) -> ClientLoadReport {
+    let mut load = ClientLoadReport {
         has_names: true,
-        ..ClientLoad::default()
+        ..ClientLoadReport::default()
     };
     let Some(frontend) = node.activity.redis_frontend.get().and_then(Weak::upgrade) else {
         return load;
@@ -124,7 +124,7 @@ pub fn of_node(node: &Node) -> ClientLoad {
             name: entry.name,
         }
     };
-    let client = |(origin, usage): (ClientOrigin, ClientUsage)| ClientInfo {
+    let client = |(origin, usage): (ClientIdentity, ClientUsage)| ClientGroupStats {
         node: node.identity.name.clone(),
         address: usage.busiest.1,
         name: origin.name,
@@ -140,10 +140,10 @@ pub fn of_node(node: &Node) -> ClientLoad {
 }
 
 /// Asks all stores. What clients have chosen is shown only `with_names`.
-pub async fn of_cluster(node: &Node, with_names: bool) -> ClientLoad {
-    let others = ClusterAdmin::of(node).ask_others::<ClientLoad>(CtlCommand::NodeClients);
+pub async fn of_cluster(node: &Node, with_names: bool) -> ClientLoadReport {
+    let others = ClusterAdmin::of(node).ask_others::<ClientLoadReport>(CtlCommand::NodeClients);
     let (answers, missing) = others.await;
-    let mut all = ClientLoad {
+    let mut all = ClientLoadReport {
         missing,
         ..of_node(node)
     };

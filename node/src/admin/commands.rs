@@ -1,8 +1,8 @@
 //! Maps each command of `rangekv ctl` to the method that carries it out.
 
 use super::failure::AdminError;
-use super::tenants::Tenants;
-use super::wire::{CtlCommand, ManualChange, NodeReport};
+use super::tenants::TenantReport;
+use super::wire::{CtlCommand, ManualConfChange, NodeDiagnostics};
 use super::{clients, hot_keys, jobs, ClusterAdmin};
 use crate::consistency::{self, compare};
 use crate::jobs::external;
@@ -19,7 +19,7 @@ pub async fn carry_out(
     node: &Arc<Node>,
     passed_on: bool,
     may_read_keys: bool,
-    report: impl Future<Output = NodeReport>,
+    report: impl Future<Output = NodeDiagnostics>,
     command: CtlCommand,
 ) -> Result<String, AdminError> {
     use CtlCommand as Ctl;
@@ -36,7 +36,7 @@ pub async fn carry_out(
         // The client must not ask another endpoint, which would fail as well.
         Ctl::NodeReport { store } if store == node.identity.store => encode(Ok(report.await)),
         Ctl::NodeReport { store } => {
-            let report = cluster.ask_store::<NodeReport>(StoreId(store), command);
+            let report = cluster.ask_store::<NodeDiagnostics>(StoreId(store), command);
             let refused = |failure: AdminError| AdminError::Refused(failure.to_string());
             encode(report.await.map_err(refused))
         }
@@ -86,19 +86,19 @@ pub async fn carry_out(
         }
         Ctl::RangeMove { range, from, to } => {
             let (from, to) = (id_of(from).await?, id_of(to).await?);
-            let change = ManualChange::Move { from, to };
+            let change = ManualConfChange::Move { from, to };
             encode(cluster.change(RangeId(range), change).await)
         }
         Ctl::RangeChange { range, change } => encode(cluster.order(RangeId(range), change).await),
 
         Ctl::PlacementAdd { store, learner } => {
             let (store, voter) = (id_of(store).await?, !learner);
-            let change = ManualChange::Add { store, voter };
+            let change = ManualConfChange::Add { store, voter };
             encode(cluster.change(PLACEMENT_RANGE, change).await)
         }
         Ctl::PlacementRemove { store } => {
             let store = id_of(store).await?;
-            let change = ManualChange::Remove { store };
+            let change = ManualConfChange::Remove { store };
             encode(cluster.change(PLACEMENT_RANGE, change).await)
         }
 
@@ -112,8 +112,8 @@ pub async fn carry_out(
         Ctl::JobCancel { job } => encode(jobs::cancel(node, &job).await),
         Ctl::NodeJob { job, order } => encode(external::answer(node, &job, order).await),
 
-        Ctl::DatabaseList => encode(Ok(Tenants::of_cluster(node, may_read_keys).await)),
-        Ctl::NodeTenants => encode(Ok(Tenants::of_node(node, false).await)),
+        Ctl::DatabaseList => encode(Ok(TenantReport::of_cluster(node, may_read_keys).await)),
+        Ctl::NodeTenants => encode(Ok(TenantReport::of_node(node, false).await)),
         Ctl::DatabaseSet { database, settings } => {
             encode(cluster.set_database(&database, &settings).await)
         }

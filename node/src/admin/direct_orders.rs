@@ -4,7 +4,7 @@
 //! Splits need ids from range 1, so they can't be done in this way.
 
 use super::failure::AdminError;
-use super::groups::{leader_status, replica_status};
+use super::raft_state::{leader_status, replica_status};
 use super::ranges::{check_same_stores, known_route, no_range, right_neighbour};
 use super::stores::store_name;
 use super::{CALL_TIME_MAX, POLL_INTERVAL};

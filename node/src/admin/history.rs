@@ -1,9 +1,9 @@
 //! The load of the last hours: keeps this node's copy of the [history](crate::activity::history), and shows it.
 
-use super::names::TableNameLookup;
+use super::key_names::TableNameLookup;
 use super::wire::CtlCommand;
 use super::ClusterAdmin;
-use crate::activity::history::{AnswerStats, History, LoadInterval, LoadTotals, RangeEvent};
+use crate::activity::history::{LoadHistory, LoadInterval, LoadTotals, RangeEvent, ResponseStats};
 use crate::Node;
 use futures::future::join_all;
 use rangekv_backup::{deletions, time_text};
@@ -107,7 +107,7 @@ impl ClusterAdmin<'_> {
 }
 
 /// Records this store's work, and fetches that of the others, until the process ends. `answered` reads the frontends' counters.
-pub async fn keep(node: Arc<Node>, answered: impl Fn() -> AnswerStats) {
+pub async fn keep(node: Arc<Node>, answered: impl Fn() -> ResponseStats) {
     let mut tries_left = TAKEOVER_TRIES;
     loop {
         if node.activity.record(&node, node.time_ms(), &answered) {
@@ -129,7 +129,8 @@ fn connected(node: &Node) -> Vec<StoreId> {
 
 /// Takes the longest history of the other stores, if this one's is shorter. Returns whether it has.
 async fn take_over(node: &Node) -> bool {
-    let ask = |store| ClusterAdmin::of(node).ask_store::<History>(store, CtlCommand::NodeHistory);
+    let ask =
+        |store| ClusterAdmin::of(node).ask_store::<LoadHistory>(store, CtlCommand::NodeHistory);
     let all = join_all(connected(node).into_iter().map(ask)).await;
     let mut own = node.activity.history.lock();
     let longest = all.into_iter().flatten().max_by_key(|it| it.columns.len());

@@ -1,7 +1,7 @@
 //! The keys of the whole cluster that cost most requests, time and bytes, that are waited for, and that are largest. Each store knows
 //! those that it leads.
 
-use super::names::TableNameLookup;
+use super::key_names::TableNameLookup;
 use super::wire::CtlCommand;
 use super::ClusterAdmin;
 use crate::activity::key_load::KeyLoad;
@@ -29,28 +29,28 @@ const SCAN_WAIT: Duration = Duration::from_millis(1_500);
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct HotKeys {
     /// By requests in the last minute.
-    pub hottest: Vec<KeyInfo>,
+    pub hottest: Vec<HotKeyStats>,
     /// By the time that their commands have taken the leaders in the last minute.
-    pub most_time: Vec<KeyInfo>,
+    pub most_time: Vec<HotKeyStats>,
     /// By the bytes of their commands and replies in the last minute.
-    pub most_bytes: Vec<KeyInfo>,
+    pub most_bytes: Vec<HotKeyStats>,
     /// By the time for which requests have waited for them in the last minute.
-    pub waited_for: Vec<KeyInfo>,
+    pub waited_for: Vec<HotKeyStats>,
     /// Empty unless it was asked for.
-    pub largest: Vec<KeyInfo>,
+    pub largest: Vec<HotKeyStats>,
     /// No store is still looking for its largest keys.
     pub done: bool,
     /// For people; empty when done.
     pub waits_for: String,
     /// The names of the stores that have not answered.
     pub missing: Vec<String>,
-    /// The caller's role may read keys. Otherwise no [`KeyInfo::key`] is there.
+    /// The caller's role may read keys. Otherwise no [`HotKeyStats::key`] is there.
     pub has_names: bool,
 }
 
 /// A Redis key, an item, the partition that queries read, or the quarter of a table that scans read.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct KeyInfo {
+pub struct HotKeyStats {
     /// Such as `database 0` or `table orders`.
     pub place: String,
     /// `None` = it is hidden, or is an entry of an index.
@@ -142,7 +142,7 @@ pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> Ho
         let lock_key = unhex(lock_key).unwrap_or_default();
         let (place, key) = names.lock_key(&lock_key);
         let route = node.client.route(RouteTarget::Key(&lock_key));
-        KeyInfo {
+        HotKeyStats {
             place,
             key: key.filter(|_| with_names),
             range: route.map(|it| it.range.id.0),

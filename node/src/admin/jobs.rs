@@ -2,12 +2,12 @@
 
 use super::failure::AdminError;
 use super::forward::inspect;
-use super::wire::{CtlCommand, JobInfo, JobOrder};
+use super::wire::{CtlCommand, JobControlRequest, JobInfo};
 use super::{ClusterAdmin, CALL_TIME_MAX};
 use crate::backups::{replace_table_backup, replace_transfer};
 use crate::jobs::external::{self, ExternalJob};
-use crate::jobs::find::{self, JobKind, JobSpec};
-use crate::jobs::maintenance::MaintenanceJob;
+use crate::jobs::specs::{self, JobKind, JobSpec};
+use crate::jobs::table_jobs::TableMaintenanceJob;
 use crate::tables::DynamoBackend;
 use crate::Node;
 use futures::StreamExt;
@@ -25,7 +25,7 @@ const ATTEMPTS_MAX: usize = 10;
 pub async fn list(node: &Arc<Node>, cluster: ClusterAdmin<'_>) -> Result<Vec<JobInfo>, AdminError> {
     let here = || async {
         inspect(node, |_, _| Ok(())).await?;
-        let jobs = find::all(&DynamoBackend::new(node.clone())).await;
+        let jobs = specs::all(&DynamoBackend::new(node.clone())).await;
         let jobs = jobs.map_err(AdminError::from)?.into_iter();
         Ok(jobs.map(|job| node.jobs.describe(job)).collect())
     };
@@ -35,7 +35,7 @@ pub async fn list(node: &Arc<Node>, cluster: ClusterAdmin<'_>) -> Result<Vec<Job
 /// Cancels a job. Other jobs then remove what it has written to the cluster.
 pub async fn cancel(node: &Arc<Node>, id: &str) -> Result<JobInfo, AdminError> {
     for _ in 0..ATTEMPTS_MAX {
-        let mut jobs = find::all(&DynamoBackend::new(node.clone()))
+        let mut jobs = specs::all(&DynamoBackend::new(node.clone()))
             .await?
             .into_iter();
         let job = jobs.find(|job| job.id == id).ok_or_else(|| {
@@ -46,7 +46,9 @@ pub async fn cancel(node: &Arc<Node>, id: &str) -> Result<JobInfo, AdminError> {
         if withdraw(node, &job).await? {
             if let JobKind::External(_) = job.work {
                 // A store that misses this order stops when the owner no longer asks about the job.
-                external::ask_all(node, id, JobOrder::Stop).count().await;
+                external::ask_all(node, id, JobControlRequest::Stop)
+                    .count()
+                    .await;
             }
             let mut info = node.jobs.describe(job);
             (info.state, info.store) = ("cancelled".into(), None);
@@ -64,7 +66,7 @@ async fn withdraw(node: &Node, job: &JobSpec) -> Result<bool, AdminError> {
         Err(AdminError::Refused(why))
     };
     match &job.work {
-        JobKind::Maintenance(MaintenanceJob::Fill(table, id)) => {
+        JobKind::Maintenance(TableMaintenanceJob::Fill(table, id)) => {
             let mut table = table.clone();
             for index in table.indexes.iter_mut().filter(|index| index.id == *id) {
                 if index.local {
@@ -107,7 +109,7 @@ async fn withdraw(node: &Node, job: &JobSpec) -> Result<bool, AdminError> {
         }
         JobKind::External(ExternalJob::Standby) => refuse("`rangekv restore --abort` gives it up"),
         JobKind::Command { abort, .. } => refuse(&format!("no node runs it. Run `{abort}`")),
-        JobKind::Maintenance(MaintenanceJob::Expire(_)) => {
+        JobKind::Maintenance(TableMaintenanceJob::Expire(_)) => {
             refuse("`aws dynamodb update-time-to-live` ends it")
         }
         JobKind::Maintenance(_) | JobKind::External(ExternalJob::Remove(_)) => {

@@ -5,9 +5,9 @@
 //! range has the wanted members.
 
 use super::failure::AdminError;
-use super::groups::{known_leader, leader_status};
 use super::overview::range_info;
-use super::wire::{ManualChange, MemberChangeReply, OperatorInfo};
+use super::raft_state::{known_leader, leader_status};
+use super::wire::{ManualConfChange, MemberChangeReply, OperatorInfo};
 use super::{ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use std::time::Duration;
@@ -19,42 +19,44 @@ const TRIES_MAX: u32 = 3;
 
 /// How a membership change stands.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum ChangeStatus {
+enum MemberChangeStatus {
     /// The range is so.
     Met,
     /// It is neither so nor not: a membership change is half done.
     Between,
     /// The placement driver must be given this.
-    Order(ManualChange),
+    Order(ManualConfChange),
     /// It can't be; why.
     Vain(String),
 }
 
 /// How `change` stands with `range` as it is. A replica that is to be added may be there already, and need a promotion.
-fn change_status(change: ManualChange, range: &RangeDescriptor) -> ChangeStatus {
-    use ChangeStatus::{Between, Met, Order, Vain};
+fn change_status(change: ManualConfChange, range: &RangeDescriptor) -> MemberChangeStatus {
+    use MemberChangeStatus::{Between, Met, Order, Vain};
     let id = range.id;
     let votes = |store| Some(range.replica_on(StoreId(store))?.role != ReplicaRole::Learner);
     let vain = |store, what: String| Vain(format!("store {} has {what}", StoreId(store)));
     let nothing = |store| vain(store, format!("no replica of range {id}"));
     match change {
         _ if range.is_joint() => Between,
-        ManualChange::Add { store, voter } => match (votes(store), voter) {
+        ManualConfChange::Add { store, voter } => match (votes(store), voter) {
             (None, _) => Order(change),
-            (Some(false), true) => Order(ManualChange::Promote { store }),
+            (Some(false), true) => Order(ManualConfChange::Promote { store }),
             (Some(true), false) => {
                 let what = format!("a voter of range {id}; demote it to make it a learner");
                 vain(store, what)
             }
             _ => Met,
         },
-        ManualChange::Promote { store } | ManualChange::Demote { store } => match votes(store) {
-            None => nothing(store),
-            Some(votes) if votes == matches!(change, ManualChange::Promote { .. }) => Met,
-            Some(_) => Order(change),
-        },
-        ManualChange::Remove { store } => votes(store).map_or(Met, |_| Order(change)),
-        ManualChange::Move { from, to } => match (votes(from), votes(to)) {
+        ManualConfChange::Promote { store } | ManualConfChange::Demote { store } => {
+            match votes(store) {
+                None => nothing(store),
+                Some(votes) if votes == matches!(change, ManualConfChange::Promote { .. }) => Met,
+                Some(_) => Order(change),
+            }
+        }
+        ManualConfChange::Remove { store } => votes(store).map_or(Met, |_| Order(change)),
+        ManualConfChange::Move { from, to } => match (votes(from), votes(to)) {
             (None, Some(_)) => Met,
             (None, None) => nothing(from),
             (Some(_), _) => Order(change),
@@ -76,7 +78,7 @@ pub fn check_version(range: &RangeDescriptor, previous: u64) -> Result<(), Admin
 
 /// The progress of a membership change.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ChangeProgress {
+pub enum MemberChangePhase {
     /// The range is so.
     Met(RangeDescriptor),
     /// It goes on; what it waits for.
@@ -88,12 +90,12 @@ impl ClusterAdmin<'_> {
     pub async fn change(
         self,
         range: RangeId,
-        wanted: ManualChange,
+        wanted: ManualConfChange,
     ) -> Result<MemberChangeReply, AdminError> {
         let progress = self.pursue(range, wanted, CHANGE_TIME_BUDGET);
         let (range, waits_for) = match progress.await? {
-            ChangeProgress::Met(range) => (range, String::new()),
-            ChangeProgress::UnderWay(what) => {
+            MemberChangePhase::Met(range) => (range, String::new()),
+            MemberChangePhase::UnderWay(what) => {
                 let (_, now) = leader_status(self.node, range, CALL_TIME_MAX).await?;
                 (now, what)
             }
@@ -110,9 +112,9 @@ impl ClusterAdmin<'_> {
     pub async fn pursue(
         self,
         range: RangeId,
-        wanted: ManualChange,
+        wanted: ManualConfChange,
         time_budget: Duration,
-    ) -> Result<ChangeProgress, AdminError> {
+    ) -> Result<MemberChangePhase, AdminError> {
         let until = self.node.world.uptime() + time_budget;
         let mut following: Option<OperatorInfo> = None;
         let mut given = 0;
@@ -120,24 +122,26 @@ impl ClusterAdmin<'_> {
             let status = leader_status(self.node, range, CALL_TIME_MAX.min(time_budget)).await;
             let problem = match status {
                 Ok((_, descriptor)) => match (change_status(wanted, &descriptor), &following) {
-                    (ChangeStatus::Met, _) => return Ok(ChangeProgress::Met(descriptor)),
-                    (ChangeStatus::Vain(why), _) => return Err(AdminError::Refused(why)),
-                    (ChangeStatus::Between, _) => "a membership change is half done".into(),
-                    (ChangeStatus::Order(_), None) if given == TRIES_MAX => {
+                    (MemberChangeStatus::Met, _) => return Ok(MemberChangePhase::Met(descriptor)),
+                    (MemberChangeStatus::Vain(why), _) => return Err(AdminError::Refused(why)),
+                    (MemberChangeStatus::Between, _) => "a membership change is half done".into(),
+                    (MemberChangeStatus::Order(_), None) if given == TRIES_MAX => {
                         let why =
                             format!("range {range} is not as requested after {given} operators");
                         return Err(AdminError::Refused(why));
                     }
-                    (ChangeStatus::Order(change), None) => match self.order(range, change).await {
-                        Ok(operator) => {
-                            given += 1;
-                            following = Some(operator);
-                            String::new()
+                    (MemberChangeStatus::Order(change), None) => {
+                        match self.order(range, change).await {
+                            Ok(operator) => {
+                                given += 1;
+                                following = Some(operator);
+                                String::new()
+                            }
+                            Err(AdminError::Unavailable(why) | AdminError::Unknown(why)) => why,
+                            Err(refused) => return Err(refused),
                         }
-                        Err(AdminError::Unavailable(why) | AdminError::Unknown(why)) => why,
-                        Err(refused) => return Err(refused),
-                    },
-                    (ChangeStatus::Order(_), Some(operator)) => {
+                    }
+                    (MemberChangeStatus::Order(_), Some(operator)) => {
                         match self.operator(operator.id).await {
                             Ok(Some(now)) if now.state == "running" => now.detail,
                             Ok(Some(now)) if now.state == "failed" => {
@@ -159,7 +163,7 @@ impl ClusterAdmin<'_> {
                 Err(failure) => return Err(failure),
             };
             if self.node.world.uptime() >= until {
-                return Ok(ChangeProgress::UnderWay(problem));
+                return Ok(MemberChangePhase::UnderWay(problem));
             }
             self.node.world.sleep(POLL_INTERVAL).await;
         }
@@ -190,57 +194,69 @@ mod tests {
         };
         let two = range(&[Voter, Learner]);
         let joint = range(&[Voter, DemotingVoter]);
-        let order = ChangeStatus::Order;
-        let add = |store, voter| ManualChange::Add { store, voter };
+        let order = MemberChangeStatus::Order;
+        let add = |store, voter| ManualConfChange::Add { store, voter };
         for (range, wanted, expected) in [
-            (&two, add(1, true), ChangeStatus::Met),
+            (&two, add(1, true), MemberChangeStatus::Met),
             (
                 &two,
                 add(2, true),
-                order(ManualChange::Promote { store: 2 }),
+                order(ManualConfChange::Promote { store: 2 }),
             ),
             (&two, add(3, true), order(add(3, true))),
-            (&two, add(2, false), ChangeStatus::Met),
+            (&two, add(2, false), MemberChangeStatus::Met),
             (&two, add(3, false), order(add(3, false))),
-            (&two, ManualChange::Promote { store: 1 }, ChangeStatus::Met),
             (
                 &two,
-                ManualChange::Demote { store: 1 },
-                order(ManualChange::Demote { store: 1 }),
-            ),
-            (&two, ManualChange::Demote { store: 2 }, ChangeStatus::Met),
-            (
-                &two,
-                ManualChange::Remove { store: 1 },
-                order(ManualChange::Remove { store: 1 }),
-            ),
-            (&two, ManualChange::Remove { store: 3 }, ChangeStatus::Met),
-            (
-                &two,
-                ManualChange::Move { from: 1, to: 3 },
-                order(ManualChange::Move { from: 1, to: 3 }),
+                ManualConfChange::Promote { store: 1 },
+                MemberChangeStatus::Met,
             ),
             (
                 &two,
-                ManualChange::Move { from: 3, to: 1 },
-                ChangeStatus::Met,
+                ManualConfChange::Demote { store: 1 },
+                order(ManualConfChange::Demote { store: 1 }),
+            ),
+            (
+                &two,
+                ManualConfChange::Demote { store: 2 },
+                MemberChangeStatus::Met,
+            ),
+            (
+                &two,
+                ManualConfChange::Remove { store: 1 },
+                order(ManualConfChange::Remove { store: 1 }),
+            ),
+            (
+                &two,
+                ManualConfChange::Remove { store: 3 },
+                MemberChangeStatus::Met,
+            ),
+            (
+                &two,
+                ManualConfChange::Move { from: 1, to: 3 },
+                order(ManualConfChange::Move { from: 1, to: 3 }),
+            ),
+            (
+                &two,
+                ManualConfChange::Move { from: 3, to: 1 },
+                MemberChangeStatus::Met,
             ),
             (
                 &joint,
-                ManualChange::Remove { store: 3 },
-                ChangeStatus::Between,
+                ManualConfChange::Remove { store: 3 },
+                MemberChangeStatus::Between,
             ),
         ] {
             assert_eq!(change_status(wanted, range), expected, "{wanted:?}");
         }
         for wanted in [
             add(1, false),
-            ManualChange::Promote { store: 3 },
-            ManualChange::Demote { store: 3 },
-            ManualChange::Move { from: 3, to: 4 },
+            ManualConfChange::Promote { store: 3 },
+            ManualConfChange::Demote { store: 3 },
+            ManualConfChange::Move { from: 3, to: 4 },
         ] {
             assert!(
-                matches!(change_status(wanted, &two), ChangeStatus::Vain(_)),
+                matches!(change_status(wanted, &two), MemberChangeStatus::Vain(_)),
                 "{wanted:?}"
             );
         }

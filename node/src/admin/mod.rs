@@ -4,7 +4,7 @@
 //! Any store can be asked: [`forward`] passes a request on if only the placement driver's leader can answer it.
 //!
 //! - To ask: [`overview`] shows the whole cluster, [`placement`] what the placement driver does and why,
-//!   [`groups`] one range as its replicas see it, [`catalog`] the table of all ranges and its version,
+//!   [`raft_state`] one range as its replicas see it, [`catalog`] the table of all ranges and its version,
 //!   [`history`] the load of the last hours, [`hot_keys`] the keys that cause it, [`clients`] the clients that do.
 //! - To order: [`ranges`] splits and merges ranges and moves their leaders, [`members`] changes who holds
 //!   them, [`stores`] empties and removes stores, [`settings`] configures the cluster. [`versioned_changes`] makes
@@ -23,12 +23,12 @@ pub mod access_keys;
 pub mod backups;
 pub mod catalog;
 pub mod clients;
-pub mod groups;
 pub mod history;
 pub mod hot_keys;
-mod names;
+mod key_names;
 pub mod overview;
 pub mod placement;
+pub mod raft_state;
 
 mod direct_orders;
 pub mod jobs;

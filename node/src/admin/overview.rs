@@ -6,8 +6,8 @@
 use super::backups::{backup_info, restore_infos};
 use super::failure::AdminError;
 use super::forward::{AGAIN, QUESTION_TIME_MAX};
-use super::groups::{leader_status, replica_status};
 use super::placement::{info, schedulers};
+use super::raft_state::{leader_status, replica_status};
 use super::ranges::known_route;
 use super::settings::settings;
 use super::stores::{role_name, role_named};
@@ -18,7 +18,7 @@ use super::wire::{
 };
 use super::ClusterAdmin;
 use crate::health::facts;
-use crate::identity::address_book::StoreEntry;
+use crate::identity::address_book::AddressBookEntry;
 use crate::Node;
 use rangekv_pd::config::Config;
 use rangekv_pd::leader::{DriverLeaderState, StoreStatus};
@@ -222,7 +222,7 @@ fn of_node(node: &Node) -> ClusterOverview {
     let mut records = heard.stores().to_vec();
     // No heartbeat has been answered since the start.
     if records.is_empty() {
-        let record = |(store, entry): (StoreId, StoreEntry)| StoreRecord {
+        let record = |(store, entry): (StoreId, AddressBookEntry)| StoreRecord {
             store: store.0,
             name: entry.name,
             grpc_address: entry.grpc,

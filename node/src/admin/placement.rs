@@ -3,7 +3,7 @@
 use super::failure::AdminError;
 use super::ranges::reported;
 use super::wire::{
-    CtlCommand, ManualChange, OperatorInfo, OperatorStep, PlacementReason, SchedulerInfo,
+    CtlCommand, ManualConfChange, OperatorInfo, OperatorStep, PlacementReason, SchedulerInfo,
 };
 use super::ClusterAdmin;
 use rangekv_pd::leader::{DriverLeaderState, SchedulerStatus};
@@ -18,7 +18,7 @@ impl ClusterAdmin<'_> {
     pub async fn order(
         self,
         range: RangeId,
-        change: ManualChange,
+        change: ManualConfChange,
     ) -> Result<OperatorInfo, AdminError> {
         let command = CtlCommand::RangeChange {
             range: range.0,
@@ -160,7 +160,7 @@ pub fn info(operator: &Operator, now_ms: u64) -> OperatorInfo {
         OperatorState::Cancelled(why) => ("cancelled", why.clone()),
         OperatorState::StoppedByHand => ("cancelled", rangekv_pd::leader::STOPPED_BY_HAND.into()),
     };
-    let step = |step: &rangekv_pd::operator::StepRecord| OperatorStep {
+    let step = |step: &rangekv_pd::operator::IssuedStep| OperatorStep {
         step: step.step.to_string(),
         sent: step.sent,
         age_ms: since(step.ordered_ms),
@@ -193,7 +193,7 @@ mod tests {
         let key = bytes::Bytes::from_static(b"g");
         let split = ManualOperator::Split { range, key };
         let split = leader.submit(0, &state, split).unwrap();
-        let change = ManualChange::Demote { store: 3 };
+        let change = ManualConfChange::Demote { store: 3 };
         let early = begin(
             &mut leader,
             &state,

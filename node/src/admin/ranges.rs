@@ -9,8 +9,8 @@
 
 use super::failure::AdminError;
 use super::forward::{inspect, NotPdLeader};
-use super::groups::known_leader;
 use super::overview::{range_info, route_of};
+use super::raft_state::known_leader;
 use super::stores::store_name;
 use super::wire::{CtlCommand, LeaderTransferSummary, RangeInfo, SplitSummary};
 use super::{direct_orders, ClusterAdmin, CALL_TIME_MAX};
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_pd::leader::{DriverLeaderState, STOPPED_BY_HAND};
 use rangekv_pd::operator::{
-    ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState, Scheduler,
+    ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState, SchedulerKind,
 };
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::PlacementState;
@@ -136,7 +136,7 @@ impl ClusterAdmin<'_> {
 }
 
 /// The status of an order, as the placement driver's leader sees it.
-enum OrderStatus<T> {
+enum RangeOrderStatus<T> {
     /// The range is as ordered.
     Met(T),
     /// The placement driver is to do this.
@@ -149,7 +149,7 @@ enum OrderStatus<T> {
 async fn see_to<T>(
     node: &Node,
     time_budget: Duration,
-    status: impl Fn(&DriverLeaderState, &PlacementState) -> Result<OrderStatus<T>, AdminError>,
+    status: impl Fn(&DriverLeaderState, &PlacementState) -> Result<RangeOrderStatus<T>, AdminError>,
 ) -> Result<T, NotPdLeader> {
     let until = node.world.uptime() + time_budget;
     let mut begun: Option<OperatorId> = None;
@@ -157,7 +157,7 @@ async fn see_to<T>(
         let changed = node.placement.changed(until);
         let seen = inspect(node, |leader, state| {
             let wanted = match status(leader, state)? {
-                OrderStatus::Order(wanted) => wanted,
+                RangeOrderStatus::Order(wanted) => wanted,
                 other => return Ok(other),
             };
             begun = begun.or_else(|| under_way(leader, &wanted));
@@ -178,11 +178,11 @@ async fn see_to<T>(
                     }
                 },
             };
-            Ok(OrderStatus::Later(later))
+            Ok(RangeOrderStatus::Later(later))
         });
         match seen.await? {
-            OrderStatus::Met(done) => return Ok(done),
-            OrderStatus::Later(failure) if node.world.uptime() >= until => {
+            RangeOrderStatus::Met(done) => return Ok(done),
+            RangeOrderStatus::Later(failure) if node.world.uptime() >= until => {
                 return Err(failure.into())
             }
             _ => _ = changed.await,
@@ -194,7 +194,7 @@ async fn see_to<T>(
 fn under_way(leader: &DriverLeaderState, wanted: &ManualOperator) -> Option<OperatorId> {
     let mut operators = leader
         .operators()
-        .filter(|o| o.scheduler == Scheduler::Manual);
+        .filter(|o| o.scheduler == SchedulerKind::Manual);
     let same = operators.find(|o| match (wanted, &o.goal) {
         (ManualOperator::Split { range, key }, OperatorGoal::Split(at)) => {
             o.range == *range && at == key
@@ -267,24 +267,24 @@ fn split(
     state: &PlacementState,
     range: Option<RangeId>,
     key: &Bytes,
-) -> Result<OrderStatus<SplitSummary>, AdminError> {
+) -> Result<RangeOrderStatus<SplitSummary>, AdminError> {
     let unknown = || AdminError::Unavailable("the range that holds the key is not known".into());
     let routes: Vec<&Route> = leader.routes().iter().collect();
     let Some(at) = routes.iter().position(|r| r.range.contains(key)) else {
-        return Ok(OrderStatus::Later(unknown()));
+        return Ok(RangeOrderStatus::Later(unknown()));
     };
     let holder = &routes[at].range;
     if holder.start == *key && at > 0 {
         let left = routes[at - 1];
         if left.range.end == *key && range.is_none_or(|asked| asked == left.range.id) {
-            return Ok(OrderStatus::Met(SplitSummary {
+            return Ok(RangeOrderStatus::Met(SplitSummary {
                 left: info(left),
                 right: info(routes[at]),
             }));
         }
     }
     if !leader.is_ready(state) {
-        return Ok(OrderStatus::Later(unknown()));
+        return Ok(RangeOrderStatus::Later(unknown()));
     }
     if let Some(asked) = range.filter(|asked| *asked != holder.id) {
         return Err(AdminError::Invalid(format!(
@@ -302,7 +302,7 @@ fn transfer(
     state: &PlacementState,
     range: RangeId,
     (store, name): (StoreId, &str),
-) -> Result<OrderStatus<LeaderTransferSummary>, AdminError> {
+) -> Result<RangeOrderStatus<LeaderTransferSummary>, AdminError> {
     check_ready(leader, state)?;
     let route = reported(leader, range)?;
     if route.range.replica_on(store).is_none() {
@@ -313,7 +313,7 @@ fn transfer(
     let is_led = leader.range(range).is_some_and(|status| status.led);
     match route.leader {
         Some(hint) if is_led && hint.store == store => {
-            Ok(OrderStatus::Met(LeaderTransferSummary {
+            Ok(RangeOrderStatus::Met(LeaderTransferSummary {
                 range: range.0,
                 leader: store.0,
                 term: hint.term,
@@ -343,7 +343,7 @@ async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotPdLeader> {
         let route = reported(leader, left)?;
         let absorbed = leader.routes().get(right.id).is_none();
         if absorbed && route.range.end == right.end {
-            return Ok(OrderStatus::Met(info(route)));
+            return Ok(RangeOrderStatus::Met(info(route)));
         }
         let right = right.id;
         let wanted = ManualOperator::Merge { left, right };
@@ -398,12 +398,12 @@ fn check_ready(leader: &DriverLeaderState, state: &PlacementState) -> Result<(),
     ))
 }
 
-fn unless_joint<T>(range: &RangeDescriptor, wanted: ManualOperator) -> OrderStatus<T> {
+fn unless_joint<T>(range: &RangeDescriptor, wanted: ManualOperator) -> RangeOrderStatus<T> {
     if range.is_joint() {
         let why = format!("a membership change of range {} is half done", range.id);
-        return OrderStatus::Later(AdminError::Refused(why));
+        return RangeOrderStatus::Later(AdminError::Refused(why));
     }
-    OrderStatus::Order(wanted)
+    RangeOrderStatus::Order(wanted)
 }
 
 /// Ranges merge where they are.
@@ -510,14 +510,14 @@ pub(super) mod tests {
             split(&leader, &state, range.map(RangeId), &key)
         };
         for range in [None, Some(3)] {
-            let Ok(OrderStatus::Order(wanted)) = cut(range, "q") else {
+            let Ok(RangeOrderStatus::Order(wanted)) = cut(range, "q") else {
                 panic!("not ordered: {range:?}");
             };
             let key = Bytes::from_static(b"q");
             let range = RangeId(3);
             assert_eq!(wanted, ManualOperator::Split { range, key });
         }
-        let Ok(OrderStatus::Met(done)) = cut(Some(2), "m") else {
+        let Ok(RangeOrderStatus::Met(done)) = cut(Some(2), "m") else {
             panic!("not found");
         };
         assert_eq!((done.left.id, done.right.id), (2, 3));
@@ -526,7 +526,7 @@ pub(super) mod tests {
         let early = split(&nothing.0, nothing.1, None, &Bytes::from_static(b"q"));
         assert!(matches!(
             early,
-            Ok(OrderStatus::Later(AdminError::Unavailable(_)))
+            Ok(RangeOrderStatus::Later(AdminError::Unavailable(_)))
         ));
     }
 
@@ -534,8 +534,8 @@ pub(super) mod tests {
     fn a_leader_is_moved_to_a_store_that_has_a_replica() {
         let (leader, state) = cluster();
         let to = |range, store| transfer(&leader, &state, RangeId(range), (StoreId(store), "n"));
-        assert!(matches!(to(2, 1), Ok(OrderStatus::Met(done)) if done.term == 6));
-        assert!(matches!(to(2, 3), Ok(OrderStatus::Order(_))));
+        assert!(matches!(to(2, 1), Ok(RangeOrderStatus::Met(done)) if done.term == 6));
+        assert!(matches!(to(2, 3), Ok(RangeOrderStatus::Order(_))));
         assert!(matches!(to(2, 4), Err(AdminError::Refused(_))));
         assert!(matches!(to(9, 1), Err(AdminError::NotFound(_))));
         // The ranges' leaders are asked themselves then.

@@ -5,7 +5,9 @@ use super::wire::Setting;
 use super::{placement_state, read_state, ClusterAdmin, CALL_TIME_MAX};
 use rangekv_proto::internal::placement_command::{Kind, SetConfig};
 use rangekv_proto::internal::{MetadataSet, PlacementState};
-use rangekv_proto::settings::{Setting as Row, SettingScope, SettingValues, DATABASES, SETTINGS};
+use rangekv_proto::settings::{
+    SettingArea, SettingSpec as Row, SettingValues, DATABASES, SETTINGS,
+};
 
 impl ClusterAdmin<'_> {
     /// All settings, by name.
@@ -22,7 +24,7 @@ impl ClusterAdmin<'_> {
 
     /// Changes a setting, at once and for all stores; the setting as it is then.
     pub async fn set(self, name: &str, value: &str) -> Result<Setting, AdminError> {
-        if let Some(row) = SettingScope::Redis.find(name) {
+        if let Some(row) = SettingArea::Redis.find(name) {
             return self.set_for_redis(row, value).await;
         }
         let set = SetConfig {

@@ -6,10 +6,10 @@
 
 use super::failure::AdminError;
 use super::history::percentile_us;
-use super::names::{shown, TableNameLookup};
+use super::key_names::{shown, TableNameLookup};
 use super::wire::CtlCommand;
 use super::ClusterAdmin;
-use crate::activity::history::AnswerStats;
+use crate::activity::history::ResponseStats;
 use crate::Node;
 use rangekv_model_dynamo::keys::table_of;
 use rangekv_model_redis::layout::keys;
@@ -23,13 +23,13 @@ use std::sync::Weak;
 
 /// The tenants of one node or of all.
 #[derive(Serialize, Deserialize, Clone, Debug, Default)]
-pub struct Tenants {
+pub struct TenantReport {
     /// Those with data, requests or settings, by number.
     pub databases: BTreeMap<u32, TenantInfo>,
     /// By id.
     pub tables: BTreeMap<u32, TenantInfo>,
     /// Those with requests or a limit, by name. If the caller may not read keys, all are summed up under an empty name.
-    pub users: BTreeMap<String, UserInfo>,
+    pub users: BTreeMap<String, RedisUserStats>,
     /// The names of the stores that have not answered.
     pub missing: Vec<String>,
 }
@@ -50,7 +50,7 @@ pub struct TenantInfo {
     /// Keys that the stores have evicted since they started.
     pub evictions: u64,
     /// Its requests.
-    pub answered: AnswerStats,
+    pub answered: ResponseStats,
     /// The sum of their latencies.
     pub time_us: u64,
     /// The upper bound of the median's bucket.
@@ -61,7 +61,7 @@ pub struct TenantInfo {
 
 /// A user of Redis.
 #[derive(Serialize, Deserialize, Clone, Debug, Default)]
-pub struct UserInfo {
+pub struct RedisUserStats {
     /// Answered commands.
     pub requests: u64,
     /// Received and sent.
@@ -76,7 +76,7 @@ pub struct UserInfo {
 
 impl TenantInfo {
     fn of((id, load): (u32, TenantRequestStats)) -> (u32, TenantInfo) {
-        let answered = AnswerStats {
+        let answered = ResponseStats {
             requests: load.requests,
             errors: load.errors,
             latencies: load.latencies.to_vec(),
@@ -98,17 +98,17 @@ impl TenantInfo {
     }
 }
 
-impl UserInfo {
-    fn add(&mut self, more: &UserInfo) {
+impl RedisUserStats {
+    fn add(&mut self, more: &RedisUserStats) {
         self.requests += more.requests;
         self.bytes += more.bytes;
         self.throttled_ms += more.throttled_ms;
     }
 }
 
-impl Tenants {
+impl TenantReport {
     /// This node's numbers, without names and settings. Requests are those of the last minute, or all `since_start`.
-    pub async fn of_node(node: &Node, since_start: bool) -> Tenants {
+    pub async fn of_node(node: &Node, since_start: bool) -> TenantReport {
         let read = |it: &TenantLoads| {
             let loads = if since_start {
                 it.totals()
@@ -117,9 +117,9 @@ impl Tenants {
             };
             BTreeMap::from_iter(loads.into_iter().map(TenantInfo::of))
         };
-        let mut all = Tenants {
+        let mut all = TenantReport {
             tables: read(&node.activity.tables),
-            ..Tenants::default()
+            ..TenantReport::default()
         };
         if let Some(frontend) = node.activity.redis_frontend.get().and_then(Weak::upgrade) {
             all.databases = read(&frontend.databases);
@@ -159,10 +159,10 @@ impl Tenants {
     }
 
     /// Asks all stores for their last minute. Users are told apart only `with_names`.
-    pub async fn of_cluster(node: &Node, with_names: bool) -> Tenants {
-        let others = ClusterAdmin::of(node).ask_others::<Tenants>(CtlCommand::NodeTenants);
+    pub async fn of_cluster(node: &Node, with_names: bool) -> TenantReport {
+        let others = ClusterAdmin::of(node).ask_others::<TenantReport>(CtlCommand::NodeTenants);
         let (answers, missing) = others.await;
-        let mut all = Tenants::of_node(node, false).await;
+        let mut all = TenantReport::of_node(node, false).await;
         all.missing = missing;
         for more in answers {
             for (db, it) in more.databases {
@@ -183,8 +183,8 @@ impl Tenants {
     }
 
     /// This node's numbers since its start, for its metrics.
-    pub async fn totals(node: &Node, with_names: bool) -> Tenants {
-        let mut all = Tenants::of_node(node, true).await;
+    pub async fn totals(node: &Node, with_names: bool) -> TenantReport {
+        let mut all = TenantReport::of_node(node, true).await;
         if !all.tables.is_empty() {
             all.name_tables(node).await;
         }
@@ -204,7 +204,7 @@ impl Tenants {
     }
 
     /// Adds settings and percentiles.
-    fn described(mut self, node: &Node, with_names: bool) -> Tenants {
+    fn described(mut self, node: &Node, with_names: bool) -> TenantReport {
         let metadata = node.metadata.latest();
         let shared = SettingValues::new(&metadata.records);
         for db in 0..=node.layout().last() {

@@ -1,7 +1,7 @@
 //! The state of an upgrade, and the order to finalize it. [`rangekv_pd::version`] has the protocol and its invariants.
 
 use super::failure::AdminError;
-use super::wire::{ClusterStatus, VersionBlocker};
+use super::wire::{ClusterStatus, UpgradeBlocker};
 use super::ClusterAdmin;
 use crate::identity::DataDirVersions;
 use crate::Node;
@@ -107,7 +107,7 @@ impl UpgradeProgress {
 
 /// The stores that hold the version back, with the reasons. Only a leader can tell that there are none.
 fn obstacles(status: &ClusterStatus) -> Option<String> {
-    let named = |held: &VersionBlocker| format!("{} ({})", status.store_name(held.store), held.why);
+    let named = |held: &UpgradeBlocker| format!("{} ({})", status.store_name(held.store), held.why);
     let held = Vec::from_iter(status.version_held_back.iter().map(named));
     match status.placement_leader {
         _ if !held.is_empty() => Some(held.join(", ")),
@@ -135,7 +135,7 @@ mod tests {
             (14, 14, None, None, None, Finalized, "is finalized"),
         ];
         for (version, own_seal, placement_leader, sealed_version, down, state, end) in cases {
-            let held = down.map(|store| VersionBlocker {
+            let held = down.map(|store| UpgradeBlocker {
                 store,
                 why: "down".into(),
             });

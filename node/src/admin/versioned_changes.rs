@@ -7,9 +7,9 @@
 use super::catalog::{CatalogRange, CatalogSnapshot, RangeCatalog};
 use super::failure::AdminError;
 use super::forward::NotPdLeader;
-use super::members::ChangeProgress;
+use super::members::MemberChangePhase;
 use super::ranges::cut_at;
-use super::wire::ManualChange;
+use super::wire::ManualConfChange;
 use super::ClusterAdmin;
 use crate::Node;
 use rangekv_proto::hex::hex;
@@ -89,10 +89,10 @@ pub async fn move_replica(
     let to = cluster.find(to, "").await?.0;
     let check = |table: &CatalogSnapshot| table.range(id).map(drop);
     catalog.claim(node, version, check).await?;
-    let change = ManualChange::Move { from, to };
+    let change = ManualConfChange::Move { from, to };
     let moved = match cluster.pursue(id, change, MOVE_TIME_BUDGET).await? {
-        ChangeProgress::Met(moved) => moved,
-        ChangeProgress::UnderWay(what) => {
+        MemberChangePhase::Met(moved) => moved,
+        MemberChangePhase::UnderWay(what) => {
             let why = format!("the move goes on: {what}; ListRoutes shows when it is done");
             return Err(AdminError::Unknown(why).into());
         }

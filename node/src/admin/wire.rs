@@ -13,9 +13,9 @@ use crate::health::{FailingCheck, Severity};
 use serde::{Deserialize, Serialize};
 
 pub use rangekv_pd::catch_up::CatchUpProgress;
-pub use rangekv_pd::moves::MoveProgress;
-pub use rangekv_pd::operator::ManualChange;
-pub use rangekv_pd::version::VersionBlocker;
+pub use rangekv_pd::move_progress::MoveProgress;
+pub use rangekv_pd::operator::ManualConfChange;
+pub use rangekv_pd::version::UpgradeBlocker;
 
 /// Metadata of an UNAVAILABLE: where the placement driver's leader is.
 pub const LEADER_HINT: &str = "rangekv-leader";
@@ -38,9 +38,9 @@ pub enum CtlCommand {
         /// Have all stores look for their largest keys, too.
         largest: bool,
     },
-    /// → [`ClientLoad`](super::clients::ClientLoad)
+    /// → [`ClientLoadReport`](super::clients::ClientLoadReport)
     Clients,
-    /// The log and metrics of one node. → [`NodeReport`]
+    /// The log and metrics of one node. → [`NodeDiagnostics`]
     NodeReport { store: u64 },
     /// One node asks another for its part of `HotKeys`,
     NodeKeys { largest: bool },
@@ -162,7 +162,10 @@ pub enum CtlCommand {
     PlacementRemove { store: String },
     /// Has the placement driver change the members of a range. → [`OperatorInfo`], as it begins;
     /// of the change that is under way, if a person has ordered one already.
-    RangeChange { range: u64, change: ManualChange },
+    RangeChange {
+        range: u64,
+        change: ManualConfChange,
+    },
     /// Under way. → `Vec<`[`OperatorInfo`]`>`
     OperatorList,
     /// Ended, the newest last. → `Vec<`[`OperatorInfo`]`>`
@@ -173,8 +176,11 @@ pub enum CtlCommand {
     JobList,
     /// → [`JobInfo`]
     JobCancel { job: String },
-    /// From the owner of a job to a store that may execute it. → [`ExecutionState`](crate::jobs::external::ExecutionState)
-    NodeJob { job: String, order: JobOrder },
+    /// From the owner of a job to a store that may execute it. → [`JobExecutionState`](crate::jobs::external::JobExecutionState)
+    NodeJob {
+        job: String,
+        order: JobControlRequest,
+    },
     /// → `Vec<`[`SchedulerInfo`]`>`, in order of urgency.
     SchedulerList,
     /// → `Option<`[`OperatorInfo`]`>`; `None` = not known, or no longer
@@ -190,7 +196,7 @@ pub enum CtlCommand {
         user: String,
         settings: Vec<(String, String)>,
     },
-    /// → [`Tenants`](super::tenants::Tenants)
+    /// → [`TenantReport`](super::tenants::TenantReport)
     DatabaseList,
     /// → `null`
     DatabaseSet {
@@ -308,7 +314,7 @@ impl JobProgress {
 /// An owner's order to a store about an external job.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-pub enum JobOrder {
+pub enum JobControlRequest {
     /// Say whether it runs the job, or could.
     Offer,
     Start,
@@ -351,7 +357,7 @@ pub struct ClusterStatus {
     pub cluster_version: u32,
     /// Stores that keep an upgrade from being finalized; empty = there are none, or no
     /// `placement_leader` knows.
-    pub version_held_back: Vec<VersionBlocker>,
+    pub version_held_back: Vec<UpgradeBlocker>,
     /// The highest version for which a data directory is sealed; `None` = there is no `placement_leader`.
     pub sealed_version: Option<u32>,
     /// The asked node adds it last.
@@ -375,7 +381,7 @@ pub struct ClusterStatus {
     /// Those that are under way.
     pub restores: Vec<RestoreInfo>,
     /// Replicas that differ or are damaged, and those that were in the last week; oldest first, about 50 at most.
-    pub findings: Vec<crate::consistency::record::ReplicaFinding>,
+    pub findings: Vec<crate::consistency::record::ReplicaFault>,
     /// How the ranges fall short of what the zones demand, a sentence each.
     pub zone_warnings: Vec<String>,
     /// By id. A removed store is left out after ten minutes.
@@ -792,7 +798,7 @@ pub struct Setting {
 
 /// The report of one process about itself. It has no flags and no environment, which may hold secrets.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct NodeReport {
+pub struct NodeDiagnostics {
     /// Its version, and its machine.
     pub about: String,
     /// The last lines of its log.

@@ -37,14 +37,14 @@ pub struct BackupBarriers {
     pins: Mutex<BTreeMap<u64, PinnedRangeStates>>,
     /// Held while ranges get their timeline hashes.
     seeding: futures::lock::Mutex<()>,
-    state: Mutex<State>,
+    state: Mutex<BarrierState>,
     released: Condvar,
     /// How long the worker has stood still, ns.
     pub lengths: Histogram,
 }
 
 #[derive(Default)]
-struct State {
+struct BarrierState {
     /// The id of the barrier that is asked for, and whether the worker has begun it.
     current: Option<(u64, bool)>,
     /// An uptime.
@@ -175,7 +175,7 @@ impl ActiveBarrier {
     /// Blocks until the release, for `time` at most.
     pub fn is_released_within(&self, time: Duration) -> bool {
         let barriers = &self.node.backups.barriers;
-        let goes_on = |state: &mut State| state.current == Some((self.id, true));
+        let goes_on = |state: &mut BarrierState| state.current == Some((self.id, true));
         let mut state = barriers.state.lock();
         barriers.released.wait_while_for(&mut state, goes_on, time);
         !goes_on(&mut state)

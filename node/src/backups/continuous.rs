@@ -6,7 +6,7 @@
 //!
 //! The record outlasts the flag, and names the archive. So the cluster notices when either is gone. Only `rangekv backup reset` removes it.
 
-use super::storage::{BackupWorld, ExternalStorage};
+use super::storage::{BackupEnvAdapter, ExternalStorage};
 use super::{change_continuous, read_status, replace, CONTINUOUS};
 use crate::bugs::is_planted;
 use crate::Node;
@@ -181,7 +181,7 @@ impl ContinuousBackupTask {
         let (id, last_object) = (next.borrow().archive, next.borrow().last_object);
         let id = id * u64::from(!is_planted("lost_archive_begun_anew"));
         let archive = Rc::new(self.storage.archive("")?.expecting(id, last_object));
-        let world = Rc::new(BackupWorld(node.world.clone()));
+        let world = Rc::new(BackupEnvAdapter(node.world.clone()));
         let mut log_shipper =
             LogShipper::open(source, archive, world, self.settings.clone()).await?;
         let mut worked = node.world.uptime();

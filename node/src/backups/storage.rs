@@ -5,7 +5,7 @@ use crate::world::World;
 use futures::future::LocalBoxFuture;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::environment::{self, DestinationCluster};
-use rangekv_backup::restore::{BulkLoader, RestoreSite};
+use rangekv_backup::restore::{BulkLoader, RestoreTarget};
 use rangekv_backup::Error;
 use rangekv_proto::backup::{Standby, TableTransfer};
 use rangekv_proto::internal::TableRecord;
@@ -35,7 +35,7 @@ pub trait ExternalStorage: Send + Sync {
     /// second. It is [refused](Error::Refused) when the table is deleted, or another process has taken over.
     fn import<'a>(
         &'a self,
-        site: RestoreSite<'a>,
+        site: RestoreTarget<'a>,
         into: (&'a TableRecord, &'a mut BulkLoader<'_>),
         input: &'a ImportInput,
         job: TableTransfer,
@@ -52,9 +52,9 @@ pub trait ExternalStorage: Send + Sync {
 }
 
 /// A node's world, as the crate `backup` takes it.
-pub(crate) struct BackupWorld(pub Arc<dyn World>);
+pub(crate) struct BackupEnvAdapter(pub Arc<dyn World>);
 
-impl environment::BackupEnvironment for BackupWorld {
+impl environment::BackupEnvironment for BackupEnvAdapter {
     fn now_us(&self) -> u64 {
         self.0.now().mono_ns / 1_000
     }

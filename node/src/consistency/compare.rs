@@ -3,9 +3,9 @@
 //! Invariant (**copies-are-no-witnesses**): a majority overrules a replica only if at least two of its members are not copies, and
 //! more of them than agree with that replica. A copy is a replica that has got a snapshot since all replicas were last found equal.
 
-use super::record::{self, ConsistencyCheck, FindingKind, ReplicaFinding, BACKGROUND};
+use super::record::{self, ConsistencyCheck, ReplicaFault, ReplicaFaultKind, BACKGROUND};
 use crate::admin::failure::AdminError;
-use crate::admin::groups::{has_voter, leader_status};
+use crate::admin::raft_state::{has_voter, leader_status};
 use crate::admin::wire::CtlCommand;
 use crate::admin::{ClusterAdmin, CALL_TIME_MAX};
 use crate::Node;
@@ -44,14 +44,14 @@ pub struct ChecksumAnswer {
     /// `None` = the span can't be read.
     sum: Option<SpanChecksum>,
     /// The error of a damaged file that has keys of the range.
-    damage: Option<(FindingKind, String)>,
+    damage: Option<(ReplicaFaultKind, String)>,
     #[serde(default)]
-    origin: ReplicaOrigin,
+    origin: ReplicaDataSource,
 }
 
 /// The source of a replica's records, since all replicas were last found equal.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum ReplicaOrigin {
+enum ReplicaDataSource {
     /// Its store runs release 0.2.0, so it may be a copy.
     #[default]
     Unknown,
@@ -79,7 +79,7 @@ pub async fn answer(
 ) -> Option<ChecksumAnswer> {
     let (pinned, own) = (node.shared.checksums.find(range, index)?, node.clone());
     let range = pinned.range.clone();
-    let origin = (pinned.copy_mark).map_or(ReplicaOrigin::Independent, ReplicaOrigin::Copy);
+    let origin = (pinned.copy_mark).map_or(ReplicaDataSource::Independent, ReplicaDataSource::Copy);
     let read = node.world.blocking(move || {
         // A cached block would hide the damage of its file.
         if own.consistency.last_check.swap(check_id, Relaxed) != check_id {
@@ -92,10 +92,10 @@ pub async fn answer(
     });
     let summed = node.world.timeout(READ_TIME_MAX, read).await?.ok()??;
     let damage = match (node.engine.damage(), &summed) {
-        (Some(it), _) if it.is_permanent => Some((FindingKind::DamagedStore, it.error)),
-        (_, Err(error)) => Some((FindingKind::Damaged, error.clone())),
+        (Some(it), _) if it.is_permanent => Some((ReplicaFaultKind::DamagedStore, it.error)),
+        (_, Err(error)) => Some((ReplicaFaultKind::Damaged, error.clone())),
         (Some(it), _) if it.overlaps(&spans(&range).all()) => {
-            Some((FindingKind::Damaged, it.error))
+            Some((ReplicaFaultKind::Damaged, it.error))
         }
         _ => None,
     };
@@ -122,19 +122,19 @@ pub(super) struct ReplicaComparison {
     /// Of one replica.
     pub bytes: u64,
     /// The first problem of each replica that has one, with the facts.
-    pub wrong: BTreeMap<StoreId, (FindingKind, String)>,
+    pub wrong: BTreeMap<StoreId, (ReplicaFaultKind, String)>,
     /// The replicas that have missed a span, and why. They are not asked again.
     pub silent: BTreeMap<StoreId, String>,
     /// Where the next span begins, in hex; `None` = the comparison is over.
     pub next: Option<String>,
     /// The differences that were open in this range before.
-    suspicions: Vec<ReplicaFinding>,
+    suspicions: Vec<ReplicaFault>,
     /// The store whose replica a person has declared right.
     pub trusted: Option<StoreId>,
     /// Each span was decided, up to the range's end.
     is_whole: bool,
     /// As of the first span. Records that came later were not compared in all spans.
-    origins: BTreeMap<StoreId, ReplicaOrigin>,
+    origins: BTreeMap<StoreId, ReplicaDataSource>,
 }
 
 impl ReplicaComparison {
@@ -149,7 +149,7 @@ impl ReplicaComparison {
     }
 
     /// Whether an open `finding` in this range is no longer true.
-    pub fn refutes(&self, finding: &ReplicaFinding) -> bool {
+    pub fn refutes(&self, finding: &ReplicaFault) -> bool {
         let store = StoreId(finding.store);
         let is_gone = self.range.replica_on(store).is_none() || self.is_sound(store);
         // suspects-last
@@ -164,8 +164,8 @@ impl ReplicaComparison {
 
     /// The copy marks that this comparison removes: whatever differs from now on has not come with those snapshots.
     pub fn proven_copies(&self) -> Vec<(StoreId, u64)> {
-        let mark = |(store, origin): (&StoreId, &ReplicaOrigin)| match origin {
-            ReplicaOrigin::Copy(mark) if self.all_agree() => Some((*store, *mark)),
+        let mark = |(store, origin): (&StoreId, &ReplicaDataSource)| match origin {
+            ReplicaDataSource::Copy(mark) if self.all_agree() => Some((*store, *mark)),
             _ => None,
         };
         self.origins.iter().filter_map(mark).collect()
@@ -196,14 +196,14 @@ impl ReplicaComparison {
         let is_suspected = |sum: &SpanChecksum| {
             self.suspicions.iter().any(|it| {
                 let own = answers.get(&StoreId(it.store)).map(|it| it.sum.as_ref());
-                it.kind == FindingKind::NoMajority || own.is_none_or(|it| it == Some(sum))
+                it.kind == ReplicaFaultKind::NoMajority || own.is_none_or(|it| it == Some(sum))
             })
         };
         let is_one_missed = self.silent.keys().any(|it| self.wrong.contains_key(it));
         let overrules_none = all_agree && sums.len() == answers.len() && !is_one_missed;
         // copies-are-no-witnesses. Copies alone stand for one source, which has left.
         let witnesses = |sum: &SpanChecksum| {
-            let is_independent = |store| answers[store].origin == ReplicaOrigin::Independent;
+            let is_independent = |store| answers[store].origin == ReplicaDataSource::Independent;
             let all = sums
                 .iter()
                 .filter(|it| it.1 == sum && is_independent(&it.0));
@@ -224,12 +224,15 @@ impl ReplicaComparison {
                 |sum: &SpanChecksum| format!("{} bytes with the checksum {}", sum.bytes, sum.hash);
             let (at, own) = (self.bytes, of(sum));
             let mut facts = format!("from byte {at} of the range on, it has {own}");
-            if right.is_none() && matches!(answers[store].origin, ReplicaOrigin::Copy(_)) {
+            if right.is_none() && matches!(answers[store].origin, ReplicaDataSource::Copy(_)) {
                 facts += "; it is a recent copy of another replica, and so no witness";
             }
             self.wrong.entry(*store).or_insert(match right.map(of) {
-                Some(right) => (FindingKind::Differs, format!("{facts}, and {who} {right}")),
-                None => (FindingKind::NoMajority, facts),
+                Some(right) => (
+                    ReplicaFaultKind::Differs,
+                    format!("{facts}, and {who} {right}"),
+                ),
+                None => (ReplicaFaultKind::NoMajority, facts),
             });
         }
         self.bytes += right.map_or(0, |it| it.bytes);
@@ -355,7 +358,7 @@ mod tests {
     /// A span has a letter for each voter's checksum, `!` for a damaged file, and `-` for silence. A copy has a capital letter.
     fn compare(
         spans: &[&str],
-        suspicions: Vec<ReplicaFinding>,
+        suspicions: Vec<ReplicaFault>,
         trusted: Option<StoreId>,
     ) -> ReplicaComparison {
         let stores = || (0..spans[0].len() as u64).map(StoreId);
@@ -379,15 +382,15 @@ mod tests {
                     '-' => drop(comparison.silent.insert(store, String::new())),
                     '!' => {
                         answers.entry(store).or_default().damage =
-                            Some((FindingKind::Damaged, hash))
+                            Some((ReplicaFaultKind::Damaged, hash))
                     }
                     _ => {
                         let answer = answers.entry(store).or_default();
                         answer.sum = Some(SpanChecksum { hash, bytes, rest });
                         answer.origin = if sign.is_uppercase() {
-                            ReplicaOrigin::Copy(n as u64)
+                            ReplicaDataSource::Copy(n as u64)
                         } else {
-                            ReplicaOrigin::Independent
+                            ReplicaDataSource::Independent
                         };
                     }
                 }
@@ -403,8 +406,8 @@ mod tests {
     /// A sign for each voter: a `s`ource, `d`iffers, `n`o majority, `!` for a damaged file, and `-` for none of these.
     fn verdict(comparison: &ReplicaComparison) -> String {
         let sign = |store| match comparison.wrong.get(&store).map(|it| it.0) {
-            Some(FindingKind::Differs) => 'd',
-            Some(FindingKind::NoMajority) => 'n',
+            Some(ReplicaFaultKind::Differs) => 'd',
+            Some(ReplicaFaultKind::NoMajority) => 'n',
             Some(_) => '!',
             None if comparison.is_source(store) => 's',
             None => '-',
@@ -415,7 +418,7 @@ mod tests {
 
     #[test]
     fn copies_of_a_suspected_replica_overrule_nobody_until_a_person_trusts_one() {
-        use FindingKind::{Differs, NoMajority};
+        use ReplicaFaultKind::{Differs, NoMajority};
         // The open finding and its store, the trusted store, the span, the verdict, and whether the finding closes.
         for (kind, store, trusted, span, expected, closes) in [
             (NoMajority, 0, None, "aba", "nnn", false),
@@ -475,15 +478,15 @@ mod tests {
     fn a_store_of_the_last_release_is_no_witness() {
         let answer = r#"{"epoch":[1,1],"sum":null,"damage":null}"#;
         let answer: ChecksumAnswer = serde_json::from_str(answer).unwrap();
-        assert_eq!(answer.origin, ReplicaOrigin::Unknown);
+        assert_eq!(answer.origin, ReplicaDataSource::Unknown);
     }
 
     #[test]
     fn a_damaged_replica_that_falls_silent_is_not_overruled_in_doubt() {
-        let open = record::tests::finding(FindingKind::NoMajority, 1, "", "");
+        let open = record::tests::finding(ReplicaFaultKind::NoMajority, 1, "", "");
         let mut comparison = compare(&["a-a"], vec![open], None);
         assert!(comparison.is_source(StoreId(0)));
-        let damage = (FindingKind::Damaged, String::new());
+        let damage = (ReplicaFaultKind::Damaged, String::new());
         comparison.wrong.insert(StoreId(1), damage);
         let (hash, bytes, rest) = ("a".into(), 1, None);
         let answer = ChecksumAnswer {

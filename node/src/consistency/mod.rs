@@ -11,7 +11,7 @@ pub mod record;
 
 use crate::activity::history::RangeEvent;
 use crate::admin::failure::AdminError;
-use crate::admin::groups::{ask, has_voter};
+use crate::admin::raft_state::{ask, has_voter};
 use crate::admin::ranges::known_route;
 use crate::admin::stores::store_name;
 use crate::admin::{ClusterAdmin, CALL_TIME_MAX};
@@ -26,7 +26,8 @@ use rangekv_proto::settings::REPLICA_REPAIR;
 use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
 use rangekv_store::meta::spans;
 use record::{
-    ConsistencyCheck, ConsistencyRecord, FindingKind, FindingState, ReplicaFinding, BACKGROUND,
+    ConsistencyCheck, ConsistencyRecord, ReplicaFault, ReplicaFaultKind, ReplicaFaultState,
+    BACKGROUND,
 };
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
@@ -45,14 +46,14 @@ const ASK_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from
 #[derive(Default)]
 pub struct ConsistencyChecker {
     /// As this node has last read them. The leader of range 1 reads them every second, except while it waits for a replacement.
-    findings: Mutex<Vec<ReplicaFinding>>,
+    findings: Mutex<Vec<ReplicaFault>>,
     /// The check for which this store has last read a span.
     last_check: AtomicU64,
 }
 
 impl ConsistencyChecker {
     /// The open findings and the recent ones, oldest first.
-    pub fn findings(&self) -> Vec<ReplicaFinding> {
+    pub fn findings(&self) -> Vec<ReplicaFault> {
         self.findings.lock().clone()
     }
 }
@@ -286,12 +287,12 @@ async fn report(
     comparison: &ReplicaComparison,
 ) -> Result<(), AdminError> {
     let (range, now_ms) = (&comparison.range, node.time_ms());
-    let finding = |(store, (kind, facts)): (&StoreId, &(FindingKind, String))| ReplicaFinding {
+    let finding = |(store, (kind, facts)): (&StoreId, &(ReplicaFaultKind, String))| ReplicaFault {
         range: range.id.0,
         store: store.0,
         kind: *kind,
         facts: facts.clone(),
-        state: FindingState::Open,
+        state: ReplicaFaultState::Open,
         waits_for: match comparison.next {
             Some(_) => "a check of the rest of the range".into(),
             None => "its replacement".into(),
@@ -304,8 +305,8 @@ async fn report(
     let found = Vec::from_iter(comparison.wrong.iter().map(finding));
     let note = |record: &mut ConsistencyRecord| {
         record.amend(range, |it| match comparison.refutes(it) {
-            true if it.waits_for == REPLACED => it.close(FindingState::Replaced, now_ms),
-            true => it.close(FindingState::Gone, now_ms),
+            true if it.waits_for == REPLACED => it.close(ReplicaFaultState::Replaced, now_ms),
+            true => it.close(ReplicaFaultState::Gone, now_ms),
             false => {}
         });
         Vec::from_iter(found.iter().filter(|it| record.add(check_id, it)))
@@ -349,7 +350,7 @@ async fn mend(
     for (store, (kind, _)) in &comparison.wrong {
         let name = store_name(node, *store);
         let refuse = |why: String| Err(AdminError::Refused(why));
-        let outcome = if *kind == FindingKind::DamagedStore {
+        let outcome = if *kind == ReplicaFaultKind::DamagedStore {
             refuse(format!("a person: `rangekv ctl store replace {name} NEW`"))
         } else if !has_source {
             // repaired-from-a-whole-source
@@ -371,15 +372,15 @@ async fn mend(
         }
         // The next leader of range 1 begins this range again.
         settings(node).await?;
-        let amend = |it: &mut ReplicaFinding| match &outcome {
+        let amend = |it: &mut ReplicaFault| match &outcome {
             _ if it.store != store.0 => {}
             // suspects-last: the source may itself have got a snapshot from this replica since it was compared.
             Ok(()) if it.is_difference() => it.waits_for = REPLACED.into(),
-            Ok(()) => it.close(FindingState::Replaced, node.time_ms()),
+            Ok(()) => it.close(ReplicaFaultState::Replaced, node.time_ms()),
             Err(why) => it.waits_for = why.to_string(),
         };
         record::update(node, |record| record.amend(range, amend)).await?;
-        is_unproven |= outcome.is_ok() && *kind != FindingKind::Damaged;
+        is_unproven |= outcome.is_ok() && *kind != ReplicaFaultKind::Damaged;
     }
     Ok(is_unproven)
 }

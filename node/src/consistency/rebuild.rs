@@ -1,13 +1,13 @@
-//! Has one replica replace its records by a snapshot from a leader that is known to be right. `store/src/replica/check.rs` has the
+//! Has one replica replace its records by a snapshot from a leader that is known to be right. `store/src/replica/consistency_check.rs` has the
 //! replica's end.
 
 use super::compare::ReplicaComparison;
 use crate::admin::failure::AdminError;
-use crate::admin::groups::{ask, has_voter, leader_status};
+use crate::admin::raft_state::{ask, has_voter, leader_status};
 use crate::admin::CALL_TIME_MAX;
 use crate::Node;
 use prost::Message;
-use rangekv_pd::operators::{BRIEF_MS, LONG_MS};
+use rangekv_pd::operator_table::{BRIEF_MS, LONG_MS};
 use rangekv_proto::internal::admin_command::{Kind, Rebuild, TransferLeader};
 use rangekv_proto::internal::{PeerProgress, ReplicaStatus};
 use rangekv_proto::{ReplicaId, StoreId};

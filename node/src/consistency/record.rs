@@ -33,13 +33,13 @@ const ATTEMPTS_MAX: usize = 10;
 
 /// A replica that is not as it should be.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct ReplicaFinding {
+pub struct ReplicaFault {
     pub range: u64,
     pub store: u64,
-    pub kind: FindingKind,
+    pub kind: ReplicaFaultKind,
     /// The checksums, or the error of the file. They name no key.
     pub facts: String,
-    pub state: FindingState,
+    pub state: ReplicaFaultState,
     /// While it is open: what its replacement waits for.
     pub waits_for: String,
     pub found_ms: u64,
@@ -52,7 +52,7 @@ pub struct ReplicaFinding {
 
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-pub enum FindingKind {
+pub enum ReplicaFaultKind {
     /// Its records are not those of the majority.
     Differs,
     /// It has keys in a file that can't be read.
@@ -65,7 +65,7 @@ pub enum FindingKind {
 
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-pub enum FindingState {
+pub enum ReplicaFaultState {
     Open,
     /// The replica has got a snapshot from one that was right.
     Replaced,
@@ -73,7 +73,7 @@ pub enum FindingState {
     Gone,
 }
 
-impl fmt::Display for FindingKind {
+impl fmt::Display for ReplicaFaultKind {
     /// A predicate for "the replica".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -87,8 +87,8 @@ impl fmt::Display for FindingKind {
     }
 }
 
-impl ReplicaFinding {
-    pub(super) fn close(&mut self, state: FindingState, now_ms: u64) {
+impl ReplicaFault {
+    pub(super) fn close(&mut self, state: ReplicaFaultState, now_ms: u64) {
         (self.state, self.closed_ms) = (state, Some(now_ms));
         self.waits_for.clear();
     }
@@ -98,12 +98,15 @@ impl ReplicaFinding {
     }
 
     fn is_open(&self) -> bool {
-        self.state == FindingState::Open
+        self.state == ReplicaFaultState::Open
     }
 
     /// Whether it says that records differ. Snapshots may have spread them to other replicas since.
     pub(super) fn is_difference(&self) -> bool {
-        matches!(self.kind, FindingKind::Differs | FindingKind::NoMajority)
+        matches!(
+            self.kind,
+            ReplicaFaultKind::Differs | ReplicaFaultKind::NoMajority
+        )
     }
 }
 
@@ -124,7 +127,7 @@ pub struct ConsistencyCheck {
     /// The ranges so far, and the bytes that were compared in them.
     pub ranges: u64,
     pub bytes: u64,
-    pub findings: Vec<ReplicaFinding>,
+    pub findings: Vec<ReplicaFault>,
     /// The first ranges of which not all replicas were compared, a sentence each.
     #[serde(rename = "left_out")]
     pub skipped: Vec<String>,
@@ -156,24 +159,24 @@ pub(super) struct ConsistencyRecord {
     /// Oldest first.
     #[serde(rename = "sweeps")]
     checks: Vec<ConsistencyCheck>,
-    findings: Vec<ReplicaFinding>,
+    findings: Vec<ReplicaFault>,
     /// The last difference for which `findings` had no room. It makes each range suspect that has no difference of its own, until a whole check has dropped none.
-    dropped: Option<ReplicaFinding>,
+    dropped: Option<ReplicaFault>,
     /// When the last background check over all ranges began, and when the last one of any kind ended.
     began_ms: u64,
     ended_ms: u64,
 }
 
 /// Adds `new`, or updates the open finding of its replica, or of its damaged store. Returns whether there was none; `None` = there is no room.
-fn add(findings: &mut Vec<ReplicaFinding>, new: &ReplicaFinding) -> Option<bool> {
+fn add(findings: &mut Vec<ReplicaFault>, new: &ReplicaFault) -> Option<bool> {
     let place =
-        |it: &ReplicaFinding| (it.kind != FindingKind::DamagedStore).then(|| it.start.clone());
+        |it: &ReplicaFault| (it.kind != ReplicaFaultKind::DamagedStore).then(|| it.start.clone());
     let is_same =
-        |it: &&mut ReplicaFinding| it.is_open() && it.store == new.store && place(it) == place(new);
+        |it: &&mut ReplicaFault| it.is_open() && it.store == new.store && place(it) == place(new);
     if let Some(known) = findings.iter_mut().find(is_same) {
         // suspects-last: damage must not hide a difference.
-        if new.is_difference() || known.kind == FindingKind::Damaged {
-            *known = ReplicaFinding {
+        if new.is_difference() || known.kind == ReplicaFaultKind::Damaged {
+            *known = ReplicaFault {
                 found_ms: known.found_ms,
                 ..new.clone()
             };
@@ -299,26 +302,26 @@ impl ConsistencyRecord {
     }
 
     /// Adds a finding of a check. Returns whether it is new.
-    pub fn add(&mut self, check_id: u64, finding: &ReplicaFinding) -> bool {
+    pub fn add(&mut self, check_id: u64, finding: &ReplicaFault) -> bool {
         if let Some(check) = self.check(check_id) {
             check.waits_for = format!("a replica of range {} {}", finding.range, finding.kind);
             add(&mut check.findings, finding);
         }
         let is_new = add(&mut self.findings, finding);
         if is_new.is_none() && finding.is_difference() {
-            self.dropped.insert(finding.clone()).kind = FindingKind::NoMajority;
+            self.dropped.insert(finding.clone()).kind = ReplicaFaultKind::NoMajority;
         }
         is_new.unwrap_or(true)
     }
 
     /// The open differences in `range`. One that reaches beyond it, since a split, is cut first, so that each part closes by itself.
-    pub fn suspicions(&mut self, range: &RangeDescriptor) -> Vec<ReplicaFinding> {
-        let is_suspicion = |it: &ReplicaFinding| it.is_open() && it.is_difference();
+    pub fn suspicions(&mut self, range: &RangeDescriptor) -> Vec<ReplicaFault> {
+        let is_suspicion = |it: &ReplicaFault| it.is_open() && it.is_difference();
         for key in [hex(&range.start), hex(&range.end)] {
-            let holds = |it: &ReplicaFinding| it.start < key && (it.end.is_empty() || key < it.end);
+            let holds = |it: &ReplicaFault| it.start < key && (it.end.is_empty() || key < it.end);
             let all = self.findings.iter_mut();
             let cut = all.filter(|it| is_suspicion(it) && holds(it));
-            let rests = Vec::from_iter(cut.map(|it| ReplicaFinding {
+            let rests = Vec::from_iter(cut.map(|it| ReplicaFault {
                 start: key.clone(),
                 end: std::mem::replace(&mut it.end, key.clone()),
                 ..it.clone()
@@ -332,7 +335,7 @@ impl ConsistencyRecord {
     }
 
     /// Changes the open findings that begin in `range`.
-    pub fn amend(&mut self, range: &RangeDescriptor, change: impl Fn(&mut ReplicaFinding)) {
+    pub fn amend(&mut self, range: &RangeDescriptor, change: impl Fn(&mut ReplicaFault)) {
         let of_checks = self.checks.iter_mut().flat_map(|it| &mut it.findings);
         let all = self.findings.iter_mut().chain(of_checks);
         all.filter(|it| it.is_open() && it.begins_in(range))
@@ -384,13 +387,13 @@ pub(super) mod tests {
         }
     }
 
-    pub fn finding(kind: FindingKind, store: u64, start: &str, end: &str) -> ReplicaFinding {
-        ReplicaFinding {
+    pub fn finding(kind: ReplicaFaultKind, store: u64, start: &str, end: &str) -> ReplicaFault {
+        ReplicaFault {
             range: 2,
             store,
             kind,
             facts: String::new(),
-            state: FindingState::Open,
+            state: ReplicaFaultState::Open,
             waits_for: String::new(),
             found_ms: 0,
             closed_ms: None,
@@ -402,12 +405,12 @@ pub(super) mod tests {
     #[test]
     fn a_difference_outlasts_damage_a_full_list_and_the_check_of_half_its_range() {
         let mut record = ConsistencyRecord::default();
-        let differs = finding(FindingKind::Differs, 1, "61", "");
+        let differs = finding(ReplicaFaultKind::Differs, 1, "61", "");
         record.add(BACKGROUND, &differs);
-        record.add(BACKGROUND, &finding(FindingKind::Damaged, 1, "61", ""));
+        record.add(BACKGROUND, &finding(ReplicaFaultKind::Damaged, 1, "61", ""));
         for (kind, expected) in [
-            (FindingKind::DamagedStore, 2),
-            (FindingKind::Damaged, FINDINGS_MAX),
+            (ReplicaFaultKind::DamagedStore, 2),
+            (ReplicaFaultKind::Damaged, FINDINGS_MAX),
         ] {
             for n in 0..99 {
                 record.add(BACKGROUND, &finding(kind, 2, &hex(&[n]), ""));
@@ -418,11 +421,11 @@ pub(super) mod tests {
             );
         }
         assert_eq!(record.suspicions(&range("a", "m")).len(), 1);
-        record.amend(&range("a", "m"), |it| it.close(FindingState::Gone, 0));
+        record.amend(&range("a", "m"), |it| it.close(ReplicaFaultState::Gone, 0));
         assert_eq!(record.suspicions(&range("a", "m")), []);
         assert_eq!(
             record.suspicions(&range("m", "")),
-            [finding(FindingKind::Differs, 1, "6d", "")]
+            [finding(ReplicaFaultKind::Differs, 1, "6d", "")]
         );
     }
 
@@ -430,7 +433,7 @@ pub(super) mod tests {
     fn a_dropped_difference_is_a_suspicion_until_a_whole_check_has_dropped_none() {
         let (mut record, config) = (ConsistencyRecord::default(), Config::default());
         for n in 0..=FINDINGS_MAX as u8 {
-            let differs = finding(FindingKind::Differs, 1, &hex(&[n]), &hex(&[n + 1]));
+            let differs = finding(ReplicaFaultKind::Differs, 1, &hex(&[n]), &hex(&[n + 1]));
             record.add(BACKGROUND, &differs);
         }
         for (now_ms, suspicions) in [(DAY_MS, 1), (2 * DAY_MS, 0)] {
@@ -470,13 +473,13 @@ pub(super) mod tests {
     #[test]
     fn an_open_finding_is_checked_again_and_a_closed_one_is_forgotten() {
         let (mut record, config) = (ConsistencyRecord::default(), Config::default());
-        let finding = finding(FindingKind::Differs, 1, "6d", "70");
+        let finding = finding(ReplicaFaultKind::Differs, 1, "6d", "70");
         assert!(record.add(BACKGROUND, &finding) && !record.add(BACKGROUND, &finding));
         assert_eq!(record.next(&config, AGAIN_MS - 1, LONG), None);
         let again = record.next(&config, AGAIN_MS, LONG).expect("it is due");
         assert_eq!((&again.next[..], &again.end[..]), ("6d", "70"));
         for (end, is_open) in [("m", true), ("n", false)] {
-            record.amend(&range("a", end), |it| it.close(FindingState::Gone, 0));
+            record.amend(&range("a", end), |it| it.close(ReplicaFaultState::Gone, 0));
             assert_eq!(record.findings[0].is_open(), is_open);
         }
         record.next(&config, KEPT_MS, LONG);

@@ -7,7 +7,7 @@
 //! other store. So a wrong wall clock changes nothing.
 
 use parking_lot::Mutex;
-use rangekv_model_redis::cache::EvictionOrder;
+use rangekv_model_redis::eviction::EvictionOrder;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::internal::Accesses;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};

@@ -8,7 +8,7 @@ use crate::Node;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::eval::continue_if;
-use rangekv_model::statistics::SumQuery;
+use rangekv_model::statistics::RecordCountsQuery;
 use rangekv_model_redis::layout::keys::{self, DatabaseLayout, DatabaseSet};
 use rangekv_proto::internal::RangeUsage;
 use rangekv_proto::RangeDescriptor;
@@ -100,7 +100,7 @@ impl RangeByteCount {
         let (mut start, end) = self.span.clone();
         let statistics = snapshot.statistics().expect("a node's engine has them");
         while start < end && !self.is_lost.load(SeqCst) {
-            let sum = SumQuery {
+            let sum = RecordCountsQuery {
                 now_ms: 0,
                 wants: &|bucket| self.counter(bucket).is_some(),
                 may_read: &mut || true,

@@ -3,13 +3,13 @@
 use super::counts::RangeByteCount;
 use super::histogram::{share, RankHistogram};
 use super::usage::MaxmemoryPool;
-use super::victims::{Victim, VictimSearch};
+use super::victims::{Victim, VictimCriteria};
 use super::{POLL_INTERVAL, REPORT_EVERY_MS, URGENT_DIVISOR};
 use crate::{gc, Node};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use rangekv_model::eval::View;
-use rangekv_model_redis::cache::{self, EvictionPolicy};
+use rangekv_model_redis::eviction::{self, EvictionPolicy};
 use rangekv_model_redis::layout::keys::Database;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ impl EvictionStep {
             let (view, statistics) = (&*this.engine as &dyn View, &this.eviction.statistics);
             let ((start, end), own) = (step.count.span.clone(), db.span());
             let span = (start.max(own.start), end.min(own.end));
-            let search = VictimSearch {
+            let search = VictimCriteria {
                 view,
                 statistics,
                 span: &span,
@@ -155,9 +155,9 @@ impl EvictionStep {
         let RangeByteCount { range, term, .. } = &*self.count;
         let existing = victims.iter().filter(|it| it.exists);
         let existing = existing.map(|it| it.key.clone());
-        let command = cache::command(self.db.layout, self.policy, existing);
+        let command = eviction::command(self.db.layout, self.policy, existing);
         let reply = node.write_redis(range, *term, command).await;
-        let Some(evicted) = reply.and_then(|it| cache::evicted_keys(&it)) else {
+        let Some(evicted) = reply.and_then(|it| eviction::evicted_keys(&it)) else {
             return;
         };
         let (state, db) = (&node.eviction.state, self.db.number);

@@ -21,9 +21,9 @@ use counts::{RangeByteCount, RangeByteCounts};
 use futures::future::{join, join_all, pending, select};
 use parking_lot::Mutex;
 use prost::Message;
-use rangekv_model::cache::CacheState;
-use rangekv_model_redis::cache::EvictionOrder;
-pub use rangekv_model_redis::cache::MemoryQuota;
+use rangekv_model::eviction::KeyAccessStatistics;
+use rangekv_model_redis::eviction::EvictionOrder;
+pub use rangekv_model_redis::eviction::MemoryQuota;
 use rangekv_model_redis::layout::keys::{self, DatabaseSet};
 use rangekv_proto::internal::{Accesses, EvictionReport, RangeUsage};
 use rangekv_proto::{PeerCall, RequestError, Response, StoreId};
@@ -57,9 +57,9 @@ pub struct EvictionState {
     counts: RangeByteCounts,
     /// The databases whose reads, and whose writes, count as accesses.
     tracked: [AtomicDatabaseSet; 2],
-    /// See [`CacheState::full_databases`].
+    /// See [`KeyAccessStatistics::full_databases`].
     full: AtomicDatabaseSet,
-    state: Mutex<State>,
+    state: Mutex<EvictionAccounting>,
     /// The limits have changed.
     changed: Notify,
     node: OnceLock<Weak<Node>>,
@@ -67,7 +67,7 @@ pub struct EvictionState {
 
 /// Times are those of the store's monotonic clock.
 #[derive(Default)]
-struct State {
+struct EvictionAccounting {
     limits: EvictionLimits,
     usage: UsageReports,
     /// The newest cluster metadata that another store has.
@@ -219,7 +219,7 @@ impl EvictionState {
             && keys::slot_and_database(key).is_some_and(|(_, db)| databases.contains(db.number))
     }
 
-    fn add_usage(&self, state: &mut State, ranges: Vec<RangeUsage>) {
+    fn add_usage(&self, state: &mut EvictionAccounting, ranges: Vec<RangeUsage>) {
         ranges
             .into_iter()
             .for_each(|it| state.usage.add(it, state.now_ms));
@@ -300,7 +300,7 @@ impl EvictionState {
     }
 }
 
-impl CacheState for EvictionState {
+impl KeyAccessStatistics for EvictionState {
     fn touch(&self, key: &[u8], writes: bool, seed: u64) {
         if self.is_tracked(key, writes) {
             self.statistics.note(key, seed);

@@ -2,7 +2,7 @@
 
 use super::histogram::RankHistogram;
 use bytes::Bytes;
-use rangekv_model_redis::cache::EvictionPolicy;
+use rangekv_model_redis::eviction::EvictionPolicy;
 use rangekv_model_redis::layout::keys::DatabaseSet;
 use rangekv_proto::database_settings::DatabaseSettings;
 use rangekv_proto::internal::{DatabaseUsage, RangeUsage};

@@ -8,7 +8,7 @@ use super::access_statistics::AccessStatistics;
 use super::histogram::{share, RankHistogram};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
-use rangekv_model_redis::cache::EvictionPolicy;
+use rangekv_model_redis::eviction::EvictionPolicy;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::{ValueKind, ValueRecord};
 use rangekv_proto::internal::DatabaseUsage;
@@ -56,7 +56,7 @@ impl Victim {
 }
 
 /// The parameters of a search for keys to evict.
-pub(super) struct VictimSearch<'a> {
+pub(super) struct VictimCriteria<'a> {
     pub view: &'a dyn View,
     pub statistics: &'a AccessStatistics,
     /// The range's part of the database's span.
@@ -73,7 +73,7 @@ pub(super) struct VictimSearch<'a> {
 }
 
 #[derive(Default)]
-struct CandidatePage {
+struct EvictionCandidates {
     candidates: Vec<Victim>,
     /// What was read.
     records: usize,
@@ -83,13 +83,13 @@ struct CandidatePage {
     has_skipped: bool,
 }
 
-impl CandidatePage {
+impl EvictionCandidates {
     fn is_full(&self) -> bool {
         self.candidates.len() >= KEYS_MAX || self.records >= RECORDS_MAX || self.bytes >= BYTES_MAX
     }
 
     /// Takes in a record. Returns where to go on, if not with the next one.
-    fn visit(&mut self, search: &VictimSearch<'_>, key: &[u8], record: &[u8]) -> Option<Bytes> {
+    fn visit(&mut self, search: &VictimCriteria<'_>, key: &[u8], record: &[u8]) -> Option<Bytes> {
         let prefix = keys::user_key_prefix(key)?;
         let (was_full, bytes) = (self.is_full(), (key.len() + record.len()) as u64);
         (self.records, self.bytes) = (self.records + 1, self.bytes + bytes);
@@ -130,8 +130,8 @@ impl CandidatePage {
     }
 
     /// Reads from `next` on, and moves `next` behind the page.
-    fn read(search: &VictimSearch<'_>, next: &mut Bytes) -> CandidatePage {
-        let (mut page, end) = (CandidatePage::default(), &search.span.1);
+    fn read(search: &VictimCriteria<'_>, next: &mut Bytes) -> EvictionCandidates {
+        let (mut page, end) = (EvictionCandidates::default(), &search.span.1);
         while *next < end && !page.is_full() {
             let mut resume = None;
             search.view.scan(next, end, &mut |key, record| {
@@ -191,14 +191,14 @@ impl ClockHand {
     }
 
     /// Reads at least one page, and goes on until it has victims of `wanted` bytes or the lap ends. Returns them in key order.
-    pub fn choose(&mut self, search: &VictimSearch<'_>, mut wanted: u64) -> Vec<Victim> {
+    pub fn choose(&mut self, search: &VictimCriteria<'_>, mut wanted: u64) -> Vec<Victim> {
         let mut victims = Vec::new();
         for _ in 0..PAGES_MAX {
             let lap = &mut self.lap;
             if lap.next.is_empty() {
                 (lap.next, lap.bytes) = (search.span.0.clone(), search.bytes);
             }
-            let mut page = CandidatePage::read(search, &mut lap.next);
+            let mut page = EvictionCandidates::read(search, &mut lap.next);
             page.candidates.sort_unstable_by_key(|it| it.rank);
             lap.kept_bytes += page.kept_bytes;
             lap.has_skipped |= page.has_skipped;
@@ -230,7 +230,7 @@ impl ClockHand {
     }
 
     /// Takes in the ranks of the page that was just read, in the place of those of the last lap.
-    fn remember(&mut self, search: &VictimSearch<'_>, page: RankHistogram) {
+    fn remember(&mut self, search: &VictimCriteria<'_>, page: RankHistogram) {
         let lap = &mut self.lap;
         lap.rest = RankHistogram::sum([&lap.rest.0, &page.quantiles().0].into_iter());
         if lap.rest.0.len() > KEYS_MAX * PAGES_MAX {
@@ -273,7 +273,7 @@ mod tests {
                 .map(|n| (key(n).len() + record(n).len()) as u64)
                 .sum()
         };
-        let search = VictimSearch {
+        let search = VictimCriteria {
             view: &BTreeMap::from_iter((0..200).map(|n| (key(n), record(n)))),
             statistics: &AccessStatistics::new(0),
             span: &(db(1).span().start, db(1).span().end),

@@ -6,7 +6,7 @@ use super::{HealthFinding, Severity};
 
 /// A row of the table.
 #[derive(Debug, PartialEq, Eq)]
-pub struct CheckKind {
+pub struct HealthCheckSpec {
     /// Scripts and alerts rely on it.
     pub name: &'static str,
     pub severity: Severity,
@@ -18,7 +18,7 @@ pub struct CheckKind {
     pub remedy: &'static str,
 }
 
-impl CheckKind {
+impl HealthCheckSpec {
     /// A finding about the whole cluster.
     pub fn of_cluster(&'static self, text: impl Into<String>) -> HealthFinding {
         HealthFinding {
@@ -51,7 +51,7 @@ macro_rules! checks {
     ($($id:ident = $name:literal, $severity:ident, $when:literal, $clients:literal, $remedy:literal;)*) => {
         $(
             #[doc = $when]
-            pub static $id: CheckKind = CheckKind {
+            pub static $id: HealthCheckSpec = HealthCheckSpec {
                 name: $name,
                 severity: Severity::$severity,
                 when: $when,
@@ -60,7 +60,7 @@ macro_rules! checks {
             };
         )*
         /// All checks.
-        pub static ALL: &[&CheckKind] = &[$(&$id),*];
+        pub static ALL: &[&HealthCheckSpec] = &[$(&$id),*];
     };
 }
 
@@ -257,7 +257,7 @@ mod tests {
 
     const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 
-    fn runbook(check: &CheckKind) -> String {
+    fn runbook(check: &HealthCheckSpec) -> String {
         format!("{}/{}", check.severity.name(), check.name)
     }
 

@@ -1,9 +1,9 @@
-//! Judges the cluster as a whole: a pure function from [`ClusterFacts`] to findings.
+//! Judges the cluster as a whole: a pure function from [`ClusterHealthInput`] to findings.
 
 use super::checks::*;
 use super::HealthFinding;
 use crate::admin::wire::{ClusterStatus, StoreInfo};
-use crate::consistency::record::FindingState;
+use crate::consistency::record::ReplicaFaultState;
 use crate::units::duration;
 use rangekv_proto::{RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId, PLACEMENT_RANGE};
 use rangekv_store::clocks::OFF_MS;
@@ -23,13 +23,13 @@ const REPLACED_SHOWN_MS: u64 = 86_400_000;
 
 /// The facts by which a store judges the cluster, beside the [`ClusterStatus`].
 #[derive(Debug, Default)]
-pub(super) struct ClusterFacts {
+pub(super) struct ClusterHealthInput {
     /// The name of the store whose own view this is; `None` = it is the placement driver's.
     pub viewer: Option<String>,
     /// The stores that are up, or that the viewer reaches.
     pub up: BTreeSet<StoreId>,
     /// In key order.
-    pub ranges: Vec<RangeFacts>,
+    pub ranges: Vec<RangeHealthInput>,
     /// Some keys lie in none of these ranges.
     pub has_gap: bool,
     /// The cluster's time, ms since the Unix epoch.
@@ -38,7 +38,7 @@ pub(super) struct ClusterFacts {
 
 /// The facts by which a store judges one range.
 #[derive(Debug)]
-pub(super) struct RangeFacts {
+pub(super) struct RangeHealthInput {
     pub descriptor: RangeDescriptor,
     /// It has a leader on a store that is up, or is just changing leaders.
     pub is_led: bool,
@@ -47,7 +47,7 @@ pub(super) struct RangeFacts {
     pub target: usize,
 }
 
-impl RangeFacts {
+impl RangeHealthInput {
     /// The voters of a configuration: the ordinary ones, and those with the role `joint`.
     fn voters(&self, joint: ReplicaRole) -> impl Iterator<Item = &Replica> {
         let replicas = self.descriptor.replicas.iter();
@@ -65,7 +65,7 @@ impl RangeFacts {
 }
 
 /// All that is wrong. The `failed_checks` of the stores are what they have reported.
-pub(super) fn judge(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthFinding> {
+pub(super) fn judge(status: &ClusterStatus, facts: &ClusterHealthInput) -> Vec<HealthFinding> {
     let mut found = of_ranges(status, facts);
     for store in status.present_stores() {
         found.extend(of_store(store, facts));
@@ -82,7 +82,7 @@ pub(super) fn judge(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthF
     found
 }
 
-fn of_ranges(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthFinding> {
+fn of_ranges(status: &ClusterStatus, facts: &ClusterHealthInput) -> Vec<HealthFinding> {
     let is_up = |replica: &Replica| facts.up.contains(&replica.store);
     let is_single = status.present_stores().count() == 1;
     let [mut lost, mut leaderless, mut at_risk, mut short] = [const { Vec::new() }; 4];
@@ -144,7 +144,7 @@ fn of_ranges(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthFinding>
     found
 }
 
-fn of_store(store: &StoreInfo, facts: &ClusterFacts) -> Vec<HealthFinding> {
+fn of_store(store: &StoreInfo, facts: &ClusterHealthInput) -> Vec<HealthFinding> {
     let reports = store.failed_checks.iter();
     let mut found = Vec::from_iter(reports.map(|it| HealthFinding::reported(store.id, it)));
     if !facts.up.contains(&StoreId(store.id)) {
@@ -175,7 +175,7 @@ fn of_store(store: &StoreInfo, facts: &ClusterFacts) -> Vec<HealthFinding> {
 /// What the comparison of replicas has found.
 fn of_replicas<'a>(
     status: &'a ClusterStatus,
-    facts: &'a ClusterFacts,
+    facts: &'a ClusterHealthInput,
 ) -> impl Iterator<Item = HealthFinding> + 'a {
     status.findings.iter().filter_map(|it| {
         let (replica, kind) = (format!("its replica of range {}", it.range), it.kind);
@@ -183,15 +183,15 @@ fn of_replicas<'a>(
             .closed_ms
             .is_some_and(|ms| facts.time_ms < ms + REPLACED_SHOWN_MS);
         let (check, text) = match it.state {
-            FindingState::Open => (
+            ReplicaFaultState::Open => (
                 &REPLICA_WRONG,
                 format!("{kind}, and waits for {}", it.waits_for),
             ),
-            FindingState::Replaced if is_recent => (
+            ReplicaFaultState::Replaced if is_recent => (
                 &REPLICA_REPLACED,
                 format!("was replaced, for the reason that it {kind}"),
             ),
-            FindingState::Replaced | FindingState::Gone => return None,
+            ReplicaFaultState::Replaced | ReplicaFaultState::Gone => return None,
         };
         let mut finding = check.of_store(it.store, format!("{replica} {text}"));
         finding.ranges.push(it.range);

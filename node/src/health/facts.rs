@@ -1,9 +1,9 @@
 //! Gathers the facts about ranges and stores, at the placement driver's leader or at any other node, and has them judged.
 
 use super::checks::{DRAIN_STUCK, OVER_MAXMEMORY, SLOW_STORE};
-use super::cluster::{judge, ClusterFacts, RangeFacts};
+use super::cluster::{judge, ClusterHealthInput, RangeHealthInput};
 use super::{show, HealthFinding};
-use crate::admin::groups::known_leader;
+use crate::admin::raft_state::known_leader;
 use crate::admin::wire::ClusterStatus;
 use crate::Node;
 use rangekv_pd::leader::DriverLeaderState;
@@ -38,7 +38,7 @@ pub(crate) fn judge_as_leader(
         let is_changing = reported.is_some_and(|it| is_recent(it.unled_ms));
         let lag_began_ms = reported.and_then(|it| it.lagging_since_ms);
         let lags = lag_began_ms.is_some_and(|ms| !is_recent(ms));
-        RangeFacts {
+        RangeHealthInput {
             descriptor: range.range.clone(),
             is_led: range.leader.is_some_and(|it| up.contains(&it)) || is_changing || is_new,
             lagging: range.lagging.iter().copied().filter(|_| lags).collect(),
@@ -58,7 +58,7 @@ pub(crate) fn judge_as_leader(
     let has_gap = !gaps.is_empty() && missing.is_empty();
     ranges.extend(missing.iter().map(|route| unreported(route, false)));
     ranges.sort_by(|a, b| a.descriptor.start.cmp(&b.descriptor.start));
-    let facts = ClusterFacts {
+    let facts = ClusterHealthInput {
         viewer: None,
         up,
         ranges,
@@ -93,7 +93,7 @@ pub(crate) fn complete(node: &Node, status: &mut ClusterStatus) {
     show(status, found);
 }
 
-fn own_view(node: &Node, status: &ClusterStatus) -> ClusterFacts {
+fn own_view(node: &Node, status: &ClusterStatus) -> ClusterHealthInput {
     let stores = status.present_stores().map(|it| StoreId(it.id));
     let up = BTreeSet::from_iter(stores.filter(|it| node.reaches(*it)));
     let of_route = |cached: Arc<Route>| {
@@ -102,7 +102,7 @@ fn own_view(node: &Node, status: &ClusterStatus) -> ClusterFacts {
         unreported(&cached, leader.is_some_and(|it| up.contains(&it.store)))
     };
     let ranges = Vec::from_iter(node.client.routes().into_iter().map(of_route));
-    ClusterFacts {
+    ClusterHealthInput {
         viewer: Some(node.identity.name.clone()),
         has_gap: !gaps(&ranges, status).is_empty(),
         up,
@@ -111,8 +111,8 @@ fn own_view(node: &Node, status: &ClusterStatus) -> ClusterFacts {
     }
 }
 
-fn unreported(route: &Route, is_led: bool) -> RangeFacts {
-    RangeFacts {
+fn unreported(route: &Route, is_led: bool) -> RangeHealthInput {
+    RangeHealthInput {
         descriptor: route.range.clone(),
         is_led,
         lagging: BTreeSet::new(),
@@ -142,7 +142,7 @@ impl KeyspaceGap<'_> {
 }
 
 /// The gaps between `ranges`, which are in key order. Placement nodes have no data ranges until the first store joins.
-fn gaps<'a>(ranges: &'a [RangeFacts], status: &ClusterStatus) -> Vec<KeyspaceGap<'a>> {
+fn gaps<'a>(ranges: &'a [RangeHealthInput], status: &ClusterStatus) -> Vec<KeyspaceGap<'a>> {
     let mut roles = status.stores.iter().map(|it| &it.role);
     if roles.all(|role| role == StoreRole::Placement.name()) {
         return Vec::new();

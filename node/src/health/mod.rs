@@ -20,7 +20,7 @@ pub mod monitor;
 mod tests;
 
 use crate::admin::wire::{ClusterStatus, StoreInfo};
-use checks::{CheckKind, NO_LINK, STORE_TROUBLE};
+use checks::{HealthCheckSpec, NO_LINK, STORE_TROUBLE};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 
@@ -80,7 +80,7 @@ pub struct FailingCheck {
 /// A reason for a check to fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthFinding {
-    pub kind: &'static CheckKind,
+    pub kind: &'static HealthCheckSpec,
     /// As in [`FailingCheck`].
     pub store: Option<u64>,
     /// As in [`FailingCheck`].

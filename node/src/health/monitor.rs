@@ -36,7 +36,7 @@ const REFUSED: [&str; 4] = ["TRYAGAIN", "BUSY", "OOM", "ThrottlingException"];
 
 /// Measurements that only the process can take. Counters run from its start.
 #[derive(Clone, Debug, Default)]
-pub struct ProcessReadings {
+pub struct ProcessMetrics {
     /// The store carries out deletions only.
     pub is_disk_full: bool,
     pub disk_free_bytes: u64,
@@ -72,12 +72,12 @@ pub struct ProcessReadings {
 
 /// The present findings about this store.
 #[derive(Default)]
-pub struct LocalFindings {
+pub struct StoreHealthFindings {
     measured: Mutex<Vec<HealthFinding>>,
     replacement: Mutex<Option<HealthFinding>>,
 }
 
-impl LocalFindings {
+impl StoreHealthFindings {
     /// They are at most a second old.
     pub fn findings(&self) -> Vec<HealthFinding> {
         let mut findings = self.measured.lock().clone();
@@ -91,8 +91,8 @@ impl LocalFindings {
     }
 }
 
-/// Keeps the node's [`LocalFindings`] up to date, until the process ends. `read` must not block.
-pub async fn watch(node: Arc<Node>, read: impl Fn() -> ProcessReadings) {
+/// Keeps the node's [`StoreHealthFindings`] up to date, until the process ends. `read` must not block.
+pub async fn watch(node: Arc<Node>, read: impl Fn() -> ProcessMetrics) {
     let mut monitor = HealthMonitor::default();
     loop {
         let sample = HealthSample {
@@ -100,7 +100,7 @@ pub async fn watch(node: Arc<Node>, read: impl Fn() -> ProcessReadings) {
             wall_ms: node.world.now().wall_ms,
             is_stuck: node.machine.is_stuck(),
             unheard: unheard(&node),
-            counters: Counters::of(&node),
+            counters: HealthCounters::of(&node),
             readings: read(),
         };
         let findings = monitor.judge(node.identity.store, sample);
@@ -137,13 +137,13 @@ pub(super) struct HealthSample {
     pub is_stuck: bool,
     /// The names of the stores that it does not reach.
     pub unheard: Vec<String>,
-    pub counters: Counters,
-    pub readings: ProcessReadings,
+    pub counters: HealthCounters,
+    pub readings: ProcessMetrics,
 }
 
 /// From the metrics of the worker and garbage collection.
 #[derive(Clone, Default)]
-pub(super) struct Counters {
+pub(super) struct HealthCounters {
     pub old_locks: u64,
     pub held_up: u64,
     pub refused_for_memory: u64,
@@ -154,10 +154,10 @@ pub(super) struct Counters {
     pub lock_waits: TimingSummary,
 }
 
-impl Counters {
-    fn of(node: &Node) -> Counters {
+impl HealthCounters {
+    fn of(node: &Node) -> HealthCounters {
         let metrics = &node.shared.metrics;
-        Counters {
+        HealthCounters {
             held_up: metrics.held_up.get(),
             old_locks: metrics.old_transactions.get(),
             refused_for_memory: metrics.refused.of(Refusal::Memory).get(),
@@ -237,7 +237,7 @@ const fn lasting(for_seconds: u64, gap_seconds: u64) -> Hysteresis {
 
 /// A sign that recurs.
 struct SymptomStreak {
-    kind: &'static CheckKind,
+    kind: &'static HealthCheckSpec,
     /// When it makes its check fail, if it is seen then or later.
     fails_ms: u64,
     seen_ms: u64,
@@ -278,7 +278,7 @@ impl HealthMonitor {
     /// Notes the signs of one check in this sample.
     fn note(
         &mut self,
-        kind: &'static CheckKind,
+        kind: &'static HealthCheckSpec,
         rule: Hysteresis,
         texts: impl IntoIterator<Item = String>,
     ) {
@@ -296,7 +296,7 @@ impl HealthMonitor {
         self.streaks.extend(streak.map(|it| (kind.name, it)));
     }
 
-    fn judge_disk(&mut self, now: &ProcessReadings) {
+    fn judge_disk(&mut self, now: &ProcessMetrics) {
         let (free, percent) = (bytes(now.disk_free_bytes), now.disk_used_percent);
         let full = || format!("its disk is almost full: {free} are free");
         self.note(&DISK_FULL, AT_ONCE, now.is_disk_full.then(full));
@@ -335,7 +335,7 @@ impl HealthMonitor {
         self.note(&CERTIFICATE_ENDING, AT_ONCE, ending);
     }
 
-    fn judge_worker(&mut self, sample: &HealthSample, before: &Counters) {
+    fn judge_worker(&mut self, sample: &HealthSample, before: &HealthCounters) {
         let (readings, now) = (&sample.readings, &sample.counters);
         let stuck = || "its worker is stuck, most likely in its disk".into();
         self.note(&WORKER_STUCK, lasting(2, 2), sample.is_stuck.then(stuck));
@@ -380,7 +380,7 @@ impl HealthMonitor {
         self.note(&HOT_KEYS, STEADY, waits);
     }
 
-    fn judge_gc(&mut self, now: &Counters) {
+    fn judge_gc(&mut self, now: &HealthCounters) {
         let (lag_ms, slots) = (now.expiry_lag_ms, now.recount_backlog);
         let late = (lag_ms > 300_000)
             .then(|| format!("it removes keys {} after their expiry", duration(lag_ms)));
@@ -390,9 +390,9 @@ impl HealthMonitor {
         self.note(&GC_BEHIND, lasting(3_600, 30), behind);
     }
 
-    fn judge_clients(&mut self, now: &ProcessReadings, before: &ProcessReadings) {
+    fn judge_clients(&mut self, now: &ProcessMetrics, before: &ProcessMetrics) {
         let added = |kind: &str| {
-            let count = |of: &ProcessReadings| of.errors.get(kind).copied().unwrap_or(0);
+            let count = |of: &ProcessMetrics| of.errors.get(kind).copied().unwrap_or(0);
             count(now).saturating_sub(count(before))
         };
         let requests = now.requests.saturating_sub(before.requests);

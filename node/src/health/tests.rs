@@ -1,7 +1,7 @@
 //! Tests of the judgements of the cluster and of one store.
 
-use super::cluster::{judge, ClusterFacts, RangeFacts};
-use super::monitor::{HealthMonitor, HealthSample, ProcessReadings};
+use super::cluster::{judge, ClusterHealthInput, RangeHealthInput};
+use super::monitor::{HealthMonitor, HealthSample, ProcessMetrics};
 use super::*;
 use crate::admin::wire::{BackupInfo, RestoreInfo, StoreInfo};
 use rangekv_proto::{RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
@@ -10,7 +10,7 @@ const GIB: u64 = 1 << 30;
 const HOUR_MS: u64 = 3_600_000;
 
 /// A healthy cluster with a backup, whose ranges 1 and 2 lie on all stores.
-fn cluster(stores: u64) -> (ClusterStatus, ClusterFacts) {
+fn cluster(stores: u64) -> (ClusterStatus, ClusterHealthInput) {
     let store = |id| StoreInfo {
         id,
         name: format!("n{id}"),
@@ -28,7 +28,7 @@ fn cluster(stores: u64) -> (ClusterStatus, ClusterFacts) {
         store: StoreId(id),
         role: ReplicaRole::Voter,
     };
-    let range = |id| RangeFacts {
+    let range = |id| RangeHealthInput {
         descriptor: RangeDescriptor {
             id: RangeId(id),
             start: Default::default(),
@@ -40,16 +40,19 @@ fn cluster(stores: u64) -> (ClusterStatus, ClusterFacts) {
         lagging: Default::default(),
         target: stores as usize,
     };
-    let facts = ClusterFacts {
+    let facts = ClusterHealthInput {
         up: (1..=stores).map(StoreId).collect(),
         ranges: vec![range(1), range(2)],
-        ..ClusterFacts::default()
+        ..ClusterHealthInput::default()
     };
     (status, facts)
 }
 
 /// The checks of a cluster of so many stores after `change`, as `NAME: FACTS`.
-fn shown(stores: u64, change: impl FnOnce(&mut ClusterStatus, &mut ClusterFacts)) -> Vec<String> {
+fn shown(
+    stores: u64,
+    change: impl FnOnce(&mut ClusterStatus, &mut ClusterHealthInput),
+) -> Vec<String> {
     let (mut status, mut facts) = cluster(stores);
     change(&mut status, &mut facts);
     let findings = judge(&status, &facts);
@@ -66,7 +69,7 @@ fn the_margin_of_ranges() {
     let at_risk = "one-failure-left: one more failure stops 2 of 2 ranges";
     let short = "under-replicated: 2 of 2 ranges run with too few healthy replicas";
     let lose_n3 =
-        |_: &mut ClusterStatus, facts: &mut ClusterFacts| _ = facts.up.remove(&StoreId(3));
+        |_: &mut ClusterStatus, facts: &mut ClusterHealthInput| _ = facts.up.remove(&StoreId(3));
     assert_eq!(
         shown(3, lose_n3),
         ["store-down: n3 is down", at_risk, short]
@@ -372,7 +375,7 @@ fn a_certificate_is_announced_for_thirty_days() {
 /// The findings at each ten minutes of three days. A compaction takes up to 30 GiB of the free space, and gives them back every 50 minutes.
 fn with_compactions(free_bytes: impl Fn(u64) -> u64) -> Vec<String> {
     monitored(3 * 144, HOUR_MS / 6, |number, sample| {
-        let readings: &mut ProcessReadings = &mut sample.readings;
+        let readings: &mut ProcessMetrics = &mut sample.readings;
         readings.disk_free_bytes = free_bytes(number) - number % 5 * 30 * GIB / 4;
     })
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// The addresses of a store. Empty addresses are unknown yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoreEntry {
+pub struct AddressBookEntry {
     /// The administrator's name for it.
     pub name: String,
     /// Of the data directory that is registered under this id; 0 = none is yet.
@@ -41,7 +41,7 @@ pub struct StoreEntry {
     pub is_given_up: bool,
 }
 
-impl StoreEntry {
+impl AddressBookEntry {
     /// Whether majorities of stores count it: it has a Redis frontend, or its frontends are not known yet. A new store knows only the
     /// gRPC addresses of the others, and would else be a majority by itself.
     pub(crate) fn is_counted(&self) -> bool {
@@ -49,9 +49,9 @@ impl StoreEntry {
     }
 }
 
-impl From<&StoreRecord> for StoreEntry {
+impl From<&StoreRecord> for AddressBookEntry {
     fn from(r: &StoreRecord) -> Self {
-        StoreEntry {
+        AddressBookEntry {
             name: r.name.clone(),
             incarnation: r.incarnation,
             grpc: r.grpc_address.clone(),
@@ -66,9 +66,9 @@ impl From<&StoreRecord> for StoreEntry {
 
 /// The `known` stores, and then the `registered` ones that are not removed. Collected into a map, the registry's entry wins.
 pub(crate) fn with_registered(
-    known: BTreeMap<StoreId, StoreEntry>,
+    known: BTreeMap<StoreId, AddressBookEntry>,
     registered: &[StoreRecord],
-) -> impl Iterator<Item = (StoreId, StoreEntry)> + '_ {
+) -> impl Iterator<Item = (StoreId, AddressBookEntry)> + '_ {
     let is_present = |s: &&StoreRecord| StoreState::of(s) != StoreState::Removed;
     let present = registered.iter().filter(is_present);
     known
@@ -77,7 +77,7 @@ pub(crate) fn with_registered(
 }
 
 /// A store of [`AddressBook::all`], as other processes are told of it.
-pub(crate) fn store_address((store, entry): (StoreId, StoreEntry)) -> StoreAddress {
+pub(crate) fn store_address((store, entry): (StoreId, AddressBookEntry)) -> StoreAddress {
     StoreAddress {
         store: store.0,
         name: entry.name,
@@ -88,7 +88,7 @@ pub(crate) fn store_address((store, entry): (StoreId, StoreEntry)) -> StoreAddre
 /// All known stores by id, this one included.
 pub struct AddressBook {
     files: Arc<dyn DataDirFiles>,
-    entries: RwLock<BTreeMap<u64, StoreEntry>>,
+    entries: RwLock<BTreeMap<u64, AddressBookEntry>>,
     /// Locked before `entries` are changed, until the file is written. So readers never wait for the disk.
     writing: Mutex<()>,
     /// How often this store's process has started, now included.
@@ -161,12 +161,12 @@ impl AddressBook {
     }
 
     /// What is known of `store`.
-    pub fn get(&self, store: StoreId) -> Option<StoreEntry> {
+    pub fn get(&self, store: StoreId) -> Option<AddressBookEntry> {
         self.entries.read().get(&store.0).cloned()
     }
 
     /// Everyone.
-    pub fn all(&self) -> BTreeMap<StoreId, StoreEntry> {
+    pub fn all(&self) -> BTreeMap<StoreId, AddressBookEntry> {
         let entries = self.entries.read();
         BTreeMap::from_iter(entries.iter().map(|(id, e)| (StoreId(*id), e.clone())))
     }
@@ -182,7 +182,7 @@ impl AddressBook {
     /// Updates from an earlier start are ignored. Empty addresses never replace known ones.
     pub fn update(
         &self,
-        updates: impl IntoIterator<Item = (StoreId, StoreEntry)>,
+        updates: impl IntoIterator<Item = (StoreId, AddressBookEntry)>,
     ) -> Result<bool, DurableFileError> {
         let (_writing, mut entries) = (self.writing.lock(), self.entries.write());
         let mut changed = false;
@@ -251,7 +251,7 @@ impl AddressBook {
 
     fn write(
         &self,
-        entries: RwLockWriteGuard<'_, BTreeMap<u64, StoreEntry>>,
+        entries: RwLockWriteGuard<'_, BTreeMap<u64, AddressBookEntry>>,
     ) -> Result<(), DurableFileError> {
         let entries = RwLockWriteGuard::downgrade(entries);
         let written = atomic_file::write(&*self.files, "stores", FORMAT, &*entries);
@@ -269,11 +269,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
         let book = AddressBook::open(files.clone()).unwrap();
-        let entry = |grpc: &str, redis: &str| StoreEntry {
+        let entry = |grpc: &str, redis: &str| AddressBookEntry {
             name: "n2".into(),
             grpc: grpc.into(),
             redis: redis.into(),
-            ..StoreEntry::default()
+            ..AddressBookEntry::default()
         };
         assert!(book.update([(StoreId(2), entry("b:50051", ""))]).unwrap());
         assert!(book.update([(StoreId(2), entry("", "b:6379"))]).unwrap());
@@ -297,9 +297,9 @@ mod tests {
             kept.values().filter(|it| it.is_counted()).count()
         };
         let book = AddressBook::open(files.clone()).unwrap();
-        let unknown = StoreEntry {
+        let unknown = AddressBookEntry {
             grpc: "a:50051".into(),
-            ..StoreEntry::default()
+            ..AddressBookEntry::default()
         };
         let update_of = |id| (StoreId(id), unknown.clone());
         book.update((1..=4).map(update_of)).unwrap();
@@ -318,9 +318,9 @@ mod tests {
         let book = AddressBook::open(files.clone()).unwrap();
         let updates = [(
             StoreId(2),
-            StoreEntry {
+            AddressBookEntry {
                 starts: 1,
-                ..StoreEntry::default()
+                ..AddressBookEntry::default()
             },
         )];
         std::fs::create_dir(dir.path().join("STORES.tmp")).unwrap();
@@ -338,10 +338,10 @@ mod tests {
             let book = AddressBook::open(files.clone()).unwrap();
             book.count_start(Some(StoreId(1))).unwrap()
         };
-        let entry = |grpc: &str, starts| StoreEntry {
+        let entry = |grpc: &str, starts| AddressBookEntry {
             grpc: grpc.into(),
             starts,
-            ..StoreEntry::default()
+            ..AddressBookEntry::default()
         };
         let book = open();
         assert_eq!(book.starts(), 1, "a store without a place");

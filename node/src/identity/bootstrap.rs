@@ -23,7 +23,7 @@ use crate::Node;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rangekv_net::dial::Backoff;
-use rangekv_pd::bootstrap::{Bootstrap, BootstrapError};
+use rangekv_pd::bootstrap::{BootstrapError, InitialLayout};
 use rangekv_pd::version::unsupported;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal as pb;
@@ -96,7 +96,7 @@ struct InvitedStore {
 
 /// The result of asking the other members for a cluster.
 #[allow(clippy::large_enum_variant, reason = "a start makes only one")]
-enum ProbeResult {
+enum ClusterProbeResult {
     /// Nobody else makes a cluster.
     Nobody,
     /// Another member does.
@@ -111,7 +111,7 @@ pub async fn found(
     world: &dyn World,
     membership: &Arc<Membership>,
     members: &[InitialMember],
-    plan: impl FnOnce(&[InitialMember]) -> Result<Bootstrap, BootstrapError>,
+    plan: impl FnOnce(&[InitialMember]) -> Result<InitialLayout, BootstrapError>,
 ) -> Result<(), FoundingError> {
     let me = membership.name();
     let Some(mine) = members.iter().position(|m| m.name == me) else {
@@ -119,14 +119,14 @@ pub async fn found(
     };
     *membership.founding.lock() = BootstrapPhase::Asking;
     match ask_around(world, membership, members, mine).await? {
-        ProbeResult::Nobody => *membership.founding.lock() = BootstrapPhase::Decided,
-        ProbeResult::Another(name) => {
+        ClusterProbeResult::Nobody => *membership.founding.lock() = BootstrapPhase::Decided,
+        ClusterProbeResult::Another(name) => {
             *membership.founding.lock() = BootstrapPhase::No;
             tracing::info!("{name} makes the cluster; waiting to become a member");
             membership.taken().await;
             return Ok(());
         }
-        ProbeResult::Exists(other) => {
+        ClusterProbeResult::Exists(other) => {
             *membership.founding.lock() = BootstrapPhase::No;
             let waited = world.timeout(MEMBERSHIP_WAIT, membership.taken()).await;
             return waited.map(drop).ok_or(FoundingError::Exists {
@@ -164,7 +164,7 @@ async fn ask_around(
     membership: &Membership,
     members: &[InitialMember],
     mine: usize,
-) -> Result<ProbeResult, FoundingError> {
+) -> Result<ClusterProbeResult, FoundingError> {
     let mut last_silent = Vec::new();
     loop {
         let others = members.iter().enumerate().filter(|(i, _)| *i != mine);
@@ -179,16 +179,16 @@ async fn ask_around(
                 continue;
             };
             if other.cluster != 0 && !is_planted("wiped_founder_founds_again") {
-                return Ok(ProbeResult::Exists(other));
+                return Ok(ClusterProbeResult::Exists(other));
             }
             let asks = other.founding == BootstrapPhase::Asking as u32;
             if other.founding == BootstrapPhase::Decided as u32 || asks && i < mine {
-                return Ok(ProbeResult::Another(other.name));
+                return Ok(ClusterProbeResult::Another(other.name));
             }
             wait |= asks;
         }
         if membership.identity().is_some() {
-            return Ok(ProbeResult::Another("another member".into()));
+            return Ok(ClusterProbeResult::Another("another member".into()));
         }
         if let Some(why) = membership.notice() {
             return Err(FoundingError::Wiped(why));
@@ -200,7 +200,7 @@ async fn ask_around(
             }
             last_silent = silent;
         } else if !wait {
-            return Ok(ProbeResult::Nobody);
+            return Ok(ClusterProbeResult::Nobody);
         }
         world.sleep(PAUSE).await;
     }
@@ -258,7 +258,7 @@ async fn register_members(node: Arc<Node>) -> Result<(), DurableFileError> {
         let why = "its ranges can't be read".into();
         return Err(DurableFileError::Damaged { path, why });
     };
-    let plan = Bootstrap {
+    let plan = InitialLayout {
         stores: record.members.iter().map(planned).collect(),
         ranges,
     };
@@ -270,7 +270,7 @@ async fn register_members(node: Arc<Node>) -> Result<(), DurableFileError> {
 
 struct ClusterFounder {
     node: Arc<Node>,
-    plan: Bootstrap,
+    plan: InitialLayout,
     /// Held while it is written to disk.
     record: Mutex<BootstrapRecord>,
 }

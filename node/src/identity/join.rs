@@ -1,6 +1,6 @@
 //! How a store comes to a running cluster. A new store asks for a membership; every store registers.
 
-use super::address_book::{store_address, with_registered, AddressBook, StoreEntry};
+use super::address_book::{store_address, with_registered, AddressBook, AddressBookEntry};
 use super::membership::{record_of, Membership};
 use super::DataDirVersions;
 use crate::client::Client;
@@ -121,7 +121,7 @@ pub async fn answer(
 /// in a cluster that has just begun, as this store knows them. One of these may lead range 1.
 fn addresses(
     registered: &[StoreRecord],
-    known: BTreeMap<StoreId, StoreEntry>,
+    known: BTreeMap<StoreId, AddressBookEntry>,
 ) -> Vec<StoreAddress> {
     let all = with_registered(known, registered);
     // The address of a store that is moving is unknown for a moment.
@@ -215,10 +215,10 @@ mod tests {
             ..StoreRecord::default()
         };
         let known = |id, name: &str, grpc: &str| {
-            let entry = StoreEntry {
+            let entry = AddressBookEntry {
                 name: name.into(),
                 grpc: grpc.into(),
-                ..StoreEntry::default()
+                ..AddressBookEntry::default()
             };
             (StoreId(id), entry)
         };

@@ -6,8 +6,8 @@
 //! - A membership that was meant for another data directory (another incarnation) is refused. That directory may
 //!   have voted, and this one does not have its votes.
 
-use super::address_book::{AddressBook, StoreEntry};
-use super::witness::Witness;
+use super::address_book::{AddressBook, AddressBookEntry};
+use super::witness::DataDirCloneGuard;
 use crate::identity::{wiped, DataDir, DataDirError, DataDirVersions, Identity, FORMAT};
 use crate::world::DataDirFiles;
 use parking_lot::Mutex;
@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 /// Where this store is, and where others and clients reach it.
 #[derive(Clone, Debug, Default)]
-pub struct Addresses {
+pub struct StoreAddresses {
     /// Stores and administrators.
     pub grpc: String,
     /// Redis clients.
@@ -59,10 +59,10 @@ pub struct Membership {
     pub(super) asked_name: Option<String>,
     default_name: String,
     pub role: StoreRole,
-    addresses: Addresses,
+    addresses: StoreAddresses,
     pub book: Arc<AddressBook>,
     /// Knows which process may speak for each store.
-    pub witness: Arc<Witness>,
+    pub witness: Arc<DataDirCloneGuard>,
     /// Placement nodes that this one has met, itself among them, by incarnation.
     pub(super) met: Mutex<BTreeSet<u64>>,
     /// What this empty store is about to do.
@@ -82,7 +82,7 @@ impl Membership {
         asked_name: Option<String>,
         default_name: String,
         role: StoreRole,
-        addresses: Addresses,
+        addresses: StoreAddresses,
         book: Arc<AddressBook>,
     ) -> Arc<Self> {
         Arc::new(Membership {
@@ -132,7 +132,7 @@ impl Membership {
     }
 
     /// Where this store is reached.
-    pub fn addresses(&self) -> &Addresses {
+    pub fn addresses(&self) -> &StoreAddresses {
         &self.addresses
     }
 
@@ -247,12 +247,12 @@ impl Membership {
         // First: a store with an identity can always find somebody.
         self.book.update(offer.stores.iter().map(|s| {
             let is_me = s.store == offer.store;
-            let entry = StoreEntry {
+            let entry = AddressBookEntry {
                 name: s.name.clone(),
                 grpc: s.grpc_address.clone(),
                 // The others are told this number, and the next start must have a higher one.
                 starts: if is_me { self.book.starts() } else { 0 },
-                ..StoreEntry::default()
+                ..AddressBookEntry::default()
             };
             (StoreId(s.store), entry)
         }))?;
@@ -319,9 +319,9 @@ mod tests {
     fn membership(dir: &std::path::Path, name: &str) -> Arc<Membership> {
         let data = DataDir::open(dir).unwrap();
         let book = Arc::new(AddressBook::open(data.files.clone()).unwrap());
-        let addresses = Addresses {
+        let addresses = StoreAddresses {
             grpc: "b:50051".into(),
-            ..Addresses::default()
+            ..StoreAddresses::default()
         };
         let (name, role) = (Some(name.into()), StoreRole::Store);
         Membership::new(data, name, "unnamed".into(), role, addresses, book)

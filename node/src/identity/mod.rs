@@ -2,19 +2,19 @@
 //!
 //! [`data_dir`] keeps a store's identity on disk, with [`address_book`] (the other stores' addresses); both write
 //! their small files through [`atomic_file`]. An empty store gets its [`membership`] from the founder of a new
-//! cluster ([`bootstrap`], [`peers`]) or from a running one ([`join`]). [`rejoin`] finds the others again
+//! cluster ([`bootstrap`], [`discovery`]) or from a running one ([`join`]). [`rejoin`] finds the others again
 //! after many have moved. [`witness`] shuts out copies of a data directory. A store with damaged files gets a [`replacement`].
 
 pub mod address_book;
 pub mod atomic_file;
 pub mod data_dir;
-mod directory;
+mod disk_files;
 mod store;
 
 pub mod bootstrap;
+pub mod discovery;
 pub mod join;
 pub mod membership;
-pub mod peers;
 pub mod rejoin;
 pub mod replacement;
 pub mod witness;
@@ -25,8 +25,8 @@ pub use store::{wiped, Identity};
 
 use crate::world::World;
 use membership::Membership;
-use rangekv_pd::bootstrap::{Bootstrap, DATA_RANGES_DEFAULT};
-use rangekv_pd::config::ReplicationFactor;
+use rangekv_pd::bootstrap::{InitialLayout, DATA_RANGES_DEFAULT};
+use rangekv_pd::config::ReplicationMode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,7 +90,7 @@ pub async fn obtain(
         address: address.clone(),
     }];
     let ranges = data_ranges.unwrap_or(DATA_RANGES_DEFAULT);
-    let plan = |members: &_| Bootstrap::plan(members, ranges, ReplicationFactor::Auto);
+    let plan = |members: &_| InitialLayout::plan(members, ranges, ReplicationMode::Auto);
     let found = |members| bootstrap::found(world, membership, members, plan);
     match first_start {
         FirstStartMode::Single => found(&alone[..]).await?,
@@ -102,7 +102,7 @@ pub async fn obtain(
         }
         FirstStartMode::BootstrapOrJoin(all) => join::join(world, membership, all, None).await?,
         FirstStartMode::Join(all) => join::join(world, membership, all, data_ranges).await?,
-        FirstStartMode::Peers(peers) => peers::meet(world, membership, peers).await?,
+        FirstStartMode::Peers(peers) => discovery::meet(world, membership, peers).await?,
         FirstStartMode::Wait => drop(membership.taken().await),
     }
     Ok(())

@@ -10,7 +10,7 @@
 //! a third store names is only a place to ask at, because it may be out of date. A store that the book lacks must also be
 //! named by one that it has, so the stores that `ctl recover` has given up stay out.
 
-use super::address_book::{store_address, AddressBook, StoreEntry};
+use super::address_book::{store_address, AddressBook, AddressBookEntry};
 use super::membership::{record_of, Membership};
 use crate::identity::{witness, SeedAddresses};
 use crate::rpc::Peer;
@@ -98,7 +98,7 @@ fn meet(
     let Some(me) = membership.identity() else {
         return false;
     };
-    let new = is_introduced.then(StoreEntry::default);
+    let new = is_introduced.then(AddressBookEntry::default);
     let Some(known) = book.get(StoreId(other.store)).or(new) else {
         return false;
     };
@@ -110,7 +110,7 @@ fn meet(
         // It may be a copy, whose address must not replace that of the original.
         return true;
     }
-    let entry = StoreEntry::from(&record_of(other.clone()));
+    let entry = AddressBookEntry::from(&record_of(other.clone()));
     match book.update([(StoreId(other.store), entry)]) {
         Ok(true) if known.grpc != other.grpc_address => tracing::info!(
             store = other.store,
@@ -128,7 +128,7 @@ fn meet(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::membership::Addresses;
+    use crate::identity::membership::StoreAddresses;
     use crate::identity::DataDir;
     use rangekv_pd::state::StoreRole;
 
@@ -144,9 +144,9 @@ mod tests {
     fn store(dir: &std::path::Path) -> (Arc<Membership>, Arc<AddressBook>) {
         let data = DataDir::open(dir).unwrap();
         let book = Arc::new(AddressBook::open(data.files.clone()).unwrap());
-        let addresses = Addresses {
+        let addresses = StoreAddresses {
             grpc: "a:1".into(),
-            ..Addresses::default()
+            ..StoreAddresses::default()
         };
         let membership = Membership::new(
             data,

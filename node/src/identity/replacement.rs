@@ -29,7 +29,7 @@ const HEARTBEAT_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The contents of the file REPLACEMENT. It is written before the store asks for its removal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replacement {
+pub struct ReplacementRecord {
     /// The damaged store.
     pub old: Identity,
     /// The gRPC addresses at which its successor joins.
@@ -38,7 +38,7 @@ pub struct Replacement {
     pub is_removed: bool,
 }
 
-impl Replacement {
+impl ReplacementRecord {
     /// The replacement that is under way in this data directory, if any.
     pub fn read(files: &dyn DataDirFiles) -> Result<Option<Self>, DurableFileError> {
         atomic_file::read(files, KIND, FORMAT)
@@ -56,7 +56,7 @@ impl Replacement {
 
 /// Why a damaged store is not removed.
 #[derive(Debug, PartialEq, Eq)]
-enum Obstacle {
+enum RemovalError {
     /// It is passing, however long that takes.
     Passing(String),
     /// The store that was asked does not answer, or refuses. Another one may do better.
@@ -67,9 +67,9 @@ enum Obstacle {
     Final(String),
 }
 
-impl From<DurableFileError> for Obstacle {
+impl From<DurableFileError> for RemovalError {
     fn from(error: DurableFileError) -> Self {
-        Obstacle::Final(error.to_string())
+        RemovalError::Final(error.to_string())
     }
 }
 
@@ -100,10 +100,10 @@ pub async fn leave(
         };
         let why = match attempt.run().await {
             Ok(()) => return Ok(()),
-            Err(Obstacle::Final(why)) => return Err(why),
-            Err(Obstacle::NoAnswer(why)) => why,
-            Err(Obstacle::Uncertain(why)) => last_answer.insert(why).clone(),
-            Err(Obstacle::Passing(why)) => {
+            Err(RemovalError::Final(why)) => return Err(why),
+            Err(RemovalError::NoAnswer(why)) => why,
+            Err(RemovalError::Uncertain(why)) => last_answer.insert(why).clone(),
+            Err(RemovalError::Passing(why)) => {
                 (progress, last_answer) = (world.uptime(), None);
                 why
             }
@@ -132,15 +132,15 @@ struct RemovalAttempt<'a> {
 }
 
 impl RemovalAttempt<'_> {
-    async fn run(&self) -> Result<(), Obstacle> {
-        let has_asked = Replacement::read(self.files)?.is_some_and(|it| it.old == *self.me);
+    async fn run(&self) -> Result<(), RemovalError> {
+        let has_asked = ReplacementRecord::read(self.files)?.is_some_and(|it| it.old == *self.me);
         let status: ClusterStatus = self.ask(CtlCommand::Status).await?;
         let is_member = is_member(&status, self.me, has_asked, self.world.uptime())?;
         let others = status.present_stores().filter(|it| it.id != self.me.store);
         let mut contacts = vec![self.address.to_owned()];
         contacts.extend(others.map(|it| it.grpc_address.clone()));
         contacts.retain(|it| !it.is_empty());
-        let mut replacement = Replacement {
+        let mut replacement = ReplacementRecord {
             old: self.me.clone(),
             contacts,
             is_removed: false,
@@ -156,26 +156,26 @@ impl RemovalAttempt<'_> {
     }
 
     /// replaced-only-if-spared
-    async fn check_spared(&self, status: &ClusterStatus) -> Result<(), Obstacle> {
+    async fn check_spared(&self, status: &ClusterStatus) -> Result<(), RemovalError> {
         let store = self.me.name.clone();
         let detail: StoreDetail = self.ask(CtlCommand::StoreShow { store }).await?;
         if detail.drain.is_some() {
             let why = "it is being drained, so it must not come back as a new store";
-            return Err(Obstacle::Final(why.into()));
+            return Err(RemovalError::Final(why.into()));
         }
         let store = Some(self.me.name.clone());
         let reply: CanStopReply = self.ask(CtlCommand::StoreCheckStop { store }).await?;
         if reply.done && reply.store == self.me.store {
             Ok(())
         } else if status.stores.iter().any(|it| it.replicas_behind > 0) {
-            Err(Obstacle::Passing(reply.waits_for))
+            Err(RemovalError::Passing(reply.waits_for))
         } else {
-            Err(Obstacle::Uncertain(reply.waits_for))
+            Err(RemovalError::Uncertain(reply.waits_for))
         }
     }
 
-    async fn ask<T: DeserializeOwned>(&self, command: CtlCommand) -> Result<T, Obstacle> {
-        let failed = |why: &str| Obstacle::NoAnswer(format!("asking {}: {why}", self.address));
+    async fn ask<T: DeserializeOwned>(&self, command: CtlCommand) -> Result<T, RemovalError> {
+        let failed = |why: &str| RemovalError::NoAnswer(format!("asking {}: {why}", self.address));
         let json = serde_json::to_string(&command).expect("our own types serialise");
         let reply = Peer::at(self.address).ask_cluster(self.world, json);
         let reply = reply.await.map_err(|status| failed(status.message()))?;
@@ -192,9 +192,9 @@ fn is_member(
     me: &Identity,
     has_asked: bool,
     uptime: Duration,
-) -> Result<bool, Obstacle> {
+) -> Result<bool, RemovalError> {
     let is_news = |age_ms| Duration::from_millis(age_ms) + HEARTBEAT_DELAY_MAX < uptime;
-    let uncertain = |why: &str| Err(Obstacle::Uncertain(why.into()));
+    let uncertain = |why: &str| Err(RemovalError::Uncertain(why.into()));
     if status.cluster != format!("{:016x}", me.cluster) {
         return uncertain("another cluster answers");
     }
@@ -206,12 +206,12 @@ fn is_member(
         None => uncertain("it is no member of the cluster"),
         Some(store) if store.heartbeat_age_ms.is_some_and(is_news) => {
             let why = "another process runs as this store, so this directory is a copy";
-            Err(Obstacle::Final(why.into()))
+            Err(RemovalError::Final(why.into()))
         }
         Some(store) if store.state == "down" => Ok(true),
         Some(_) => {
             let why = "the placement driver does not count it as down yet";
-            Err(Obstacle::Passing(why.into()))
+            Err(RemovalError::Passing(why.into()))
         }
     }
 }

@@ -54,7 +54,7 @@ const UNKNOWN_END: u64 = u64::MAX;
 
 /// The runs of this store, and its marks of the others. The default names no run, and judges nobody.
 #[derive(Default)]
-pub struct Witness {
+pub struct DataDirCloneGuard {
     /// The number of this run, and the incarnation of its directory.
     own: OnceLock<(u64, u64)>,
     /// The last durable record of the raft log, once that is open.
@@ -72,12 +72,11 @@ pub struct Witness {
     verdict: watch::Sender<Option<String>>,
 }
 
-impl Witness {
+impl DataDirCloneGuard {
     /// Makes this process the run `number`, and reads the files. Fails if the directory was shut out. Blocks on the disk.
     pub fn open(&self, membership: &Membership, number: u64) -> anyhow::Result<()> {
         let (files, incarnation) = (&*membership.files, membership.incarnation);
-        let verdict: Option<(u64, String)> = atomic_file::read(files, "shut_out", FORMAT)?;
-        if let Some((_, why)) = verdict.filter(|it| it.0 == incarnation) {
+        if let Some(why) = read_verdict(files, incarnation)? {
             return Err(shut_out_error(membership, &why));
         }
         let runs = read_unless_damaged::<Vec<RunMark>>(files, "runs")?;
@@ -241,6 +240,15 @@ impl Witness {
         marks.retain(|store, _| membership.book.get(StoreId(*store)).is_some());
         atomic_file::write(&*membership.files, "witness", FORMAT, &marks)
     }
+}
+
+/// Why the directory with these `files` was shut out, if it was. Blocks on the disk.
+pub fn read_verdict(
+    files: &dyn DataDirFiles,
+    incarnation: u64,
+) -> Result<Option<String>, DurableFileError> {
+    let verdict: Option<(u64, String)> = atomic_file::read(files, "shut_out", FORMAT)?;
+    Ok(verdict.filter(|it| it.0 == incarnation).map(|it| it.1))
 }
 
 /// Reads a file whose loss only weakens the evidence, and so must not stop the store.

@@ -3,14 +3,14 @@
 use super::external::{ExternalJob, ProgressCell};
 use super::transfers;
 use crate::admin::wire::JobProgress;
-use crate::backups::storage::{BackupWorld, ExternalStorage};
+use crate::backups::storage::{BackupEnvAdapter, ExternalStorage};
 use crate::backups::{replace_table_backup, table_backups};
 use crate::Node;
 use anyhow::Result;
 use futures::channel::oneshot::{channel, Sender};
 use futures::{select_biased, FutureExt};
 use rangekv_backup::restore::{
-    everything, find, standby, table, BulkLoader, RestoreObserver, RestoreSite,
+    everything, find, standby, table, BulkLoader, RestoreObserver, RestoreTarget,
 };
 use rangekv_backup::time_text;
 use rangekv_proto::backup::table_backup::State;
@@ -64,9 +64,9 @@ impl JobAttempt {
     }
 
     async fn execute(&self, job: &ExternalJob, reply: &mut Reply) -> Result<()> {
-        let site = RestoreSite {
+        let site = RestoreTarget {
             destination: &*self.storage.connect(),
-            world: &BackupWorld(self.node.world.clone()),
+            world: &BackupEnvAdapter(self.node.world.clone()),
         };
         match job {
             ExternalJob::Backup(record) => self.copy(record, reply).await,
@@ -83,7 +83,7 @@ impl JobAttempt {
         }
     }
 
-    async fn follow(&self, site: RestoreSite<'_>, reply: &mut Reply) -> Result<()> {
+    async fn follow(&self, site: RestoreTarget<'_>, reply: &mut Reply) -> Result<()> {
         let gave_up_at = &self.node.jobs.executions.standby_gave_up_at;
         let opened = select_biased! {
             () = reply.cancellation().fuse() => None,
@@ -98,7 +98,7 @@ impl JobAttempt {
     async fn copy(&self, record: &TableBackup, reply: &mut Reply) -> Result<()> {
         let (from, to) = (self.storage.archive("")?, self.storage.archive(&record.id)?);
         let wanted = (&record.table.clone().unwrap_or_default(), record.created_ms);
-        let world = Rc::new(BackupWorld(self.node.world.clone()));
+        let world = Rc::new(BackupEnvAdapter(self.node.world.clone()));
         select_biased! {
             () = reply.cancellation().fuse() => return Ok(()),
             copied = table::copy(&from, wanted, Rc::new(to), world).fuse() => copied?,
@@ -113,7 +113,7 @@ impl JobAttempt {
 
     async fn restore(
         &self,
-        site: RestoreSite<'_>,
+        site: RestoreTarget<'_>,
         record: &TableRecord,
         reply: &mut Reply,
     ) -> Result<()> {

@@ -8,10 +8,10 @@
 //! A standby relies on that. The store remembers its failure, too, since the owner may change.
 
 use super::execute::{can_run, JobAttempt};
-use super::find::{self, JobKind};
+use super::specs::{self, JobKind};
 use crate::admin::failure::AdminError;
 use crate::admin::stores::store_name;
-use crate::admin::wire::{CtlCommand, JobOrder, JobProgress};
+use crate::admin::wire::{CtlCommand, JobControlRequest, JobProgress};
 use crate::admin::ClusterAdmin;
 use crate::backups::storage::ExternalStorage;
 use crate::tables::DynamoBackend;
@@ -80,21 +80,21 @@ struct JobExecution {
     progress: ProgressCell,
 }
 
-/// A store's answer to a [`JobOrder`].
+/// A store's answer to a [`JobControlRequest`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum ExecutionState {
+pub enum JobExecutionState {
     /// The store does not run the job, and does not offer to.
     Absent,
     /// The store can run the job.
-    Offered(JobOffer),
+    Offered(JobHostOffer),
     Running(Option<JobProgress>),
     Ended(Result<(), String>),
 }
 
 /// The facts by which an owner chooses a store.
 #[derive(Serialize, Deserialize, Clone, Copy)]
-pub struct JobOffer {
+pub struct JobHostOffer {
     /// How long ago the job has failed on the store; `Duration::MAX` = it has not.
     since_failure: Duration,
     /// The number of its other executions.
@@ -130,34 +130,34 @@ pub(super) async fn supervise(node: &Arc<Node>, id: &str) -> Result<(), String> 
 
 async fn run_on(node: &Arc<Node>, store: StoreId, id: &str) -> Result<(), String> {
     let on_store = |why: String| format!("on {}: {why}", store_name(node, store));
-    let mut order = JobOrder::Start;
+    let mut order = JobControlRequest::Start;
     loop {
         let state = ask(node, store, id, order).await;
         match state.map_err(|failure| on_store(failure.to_string()))? {
-            ExecutionState::Running(progress) => node.jobs.report(id, store, progress),
-            ExecutionState::Ended(result) => return result.map_err(on_store),
+            JobExecutionState::Running(progress) => node.jobs.report(id, store, progress),
+            JobExecutionState::Ended(result) => return result.map_err(on_store),
             // The store has restarted, or the job was cancelled. The records say whether another attempt follows.
-            ExecutionState::Absent | ExecutionState::Offered(_) => return Ok(()),
+            JobExecutionState::Absent | JobExecutionState::Offered(_) => return Ok(()),
         }
-        order = JobOrder::Watch;
+        order = JobControlRequest::Watch;
     }
 }
 
 /// The store that executes the job already, or else the best one that offers to.
 async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
-    let (mut answers, mut offers) = (ask_all(node, id, JobOrder::Offer), Vec::new());
+    let (mut answers, mut offers) = (ask_all(node, id, JobControlRequest::Offer), Vec::new());
     loop {
-        let is_untried = |(_, it): &(_, JobOffer)| it.since_failure == Duration::MAX;
+        let is_untried = |(_, it): &(_, JobHostOffer)| it.since_failure == Duration::MAX;
         let wait = if offers.iter().any(is_untried) {
             STRAGGLER_WAIT
         } else {
             LEASE
         };
         match node.world.timeout(wait, answers.next()).await.flatten() {
-            Some((store, ExecutionState::Running(_) | ExecutionState::Ended(_))) => {
+            Some((store, JobExecutionState::Running(_) | JobExecutionState::Ended(_))) => {
                 return Some(store)
             }
-            Some((store, ExecutionState::Offered(mut offer))) => {
+            Some((store, JobExecutionState::Offered(mut offer))) => {
                 // A store that has crashed remembers no failure.
                 let owned = node.jobs.owned.lock();
                 if let Some(failed) = owned.get(id).and_then(|it| it.failed_on.get(&store)) {
@@ -165,16 +165,16 @@ async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
                 }
                 offers.push((store, offer));
             }
-            Some((_, ExecutionState::Absent)) => {}
+            Some((_, JobExecutionState::Absent)) => {}
             None => return best(&offers),
         }
     }
 }
 
 /// The store on which the job has failed longest ago or never, since the fault may be a store's own. Among equals, the least busy one.
-fn best(offers: &[(StoreId, JobOffer)]) -> Option<StoreId> {
+fn best(offers: &[(StoreId, JobHostOffer)]) -> Option<StoreId> {
     let rank =
-        |(store, it): &&(StoreId, JobOffer)| (Reverse(it.since_failure), it.executions, *store);
+        |(store, it): &&(StoreId, JobHostOffer)| (Reverse(it.since_failure), it.executions, *store);
     Some(offers.iter().min_by_key(rank)?.0)
 }
 
@@ -182,12 +182,12 @@ fn best(offers: &[(StoreId, JobOffer)]) -> Option<StoreId> {
 pub(crate) fn ask_all<'a>(
     node: &'a Arc<Node>,
     id: &'a str,
-    order: JobOrder,
-) -> FuturesUnordered<BoxFuture<'a, (StoreId, ExecutionState)>> {
+    order: JobControlRequest,
+) -> FuturesUnordered<BoxFuture<'a, (StoreId, JobExecutionState)>> {
     let of_store = |store: StoreId| async move {
         let state = ask(node, store, id, order).await.unwrap_or_else(|error| {
             tracing::debug!(job = id, %store, %error, "a store does not answer about a job");
-            ExecutionState::Absent
+            JobExecutionState::Absent
         });
         (store, state)
     };
@@ -199,8 +199,8 @@ async fn ask(
     node: &Arc<Node>,
     store: StoreId,
     id: &str,
-    order: JobOrder,
-) -> Result<ExecutionState, AdminError> {
+    order: JobControlRequest,
+) -> Result<JobExecutionState, AdminError> {
     if store == node.identity.store_id() {
         return answer(node, id, order).await;
     }
@@ -213,28 +213,30 @@ async fn ask(
 pub async fn answer(
     node: &Arc<Node>,
     id: &str,
-    order: JobOrder,
-) -> Result<ExecutionState, AdminError> {
+    order: JobControlRequest,
+) -> Result<JobExecutionState, AdminError> {
     let (all, expires) = (&node.jobs.executions.all, node.world.uptime() + LEASE);
     let known = all.lock().get_mut(id).map(|execution| {
         execution.expires = expires;
         execution.clone()
     });
     match (order, known) {
-        (JobOrder::Offer | JobOrder::Start, None) => offer_or_start(node, id, order).await,
-        (JobOrder::Watch, None) | (JobOrder::Stop, _) => {
+        (JobControlRequest::Offer | JobControlRequest::Start, None) => {
+            offer_or_start(node, id, order).await
+        }
+        (JobControlRequest::Watch, None) | (JobControlRequest::Stop, _) => {
             all.lock().remove(id);
-            Ok(ExecutionState::Absent)
+            Ok(JobExecutionState::Absent)
         }
         (_, Some(execution)) => {
-            if order == JobOrder::Watch {
+            if order == JobControlRequest::Watch {
                 if let Some(result) = node.world.timeout(WATCH_TIME, execution.result).await {
                     all.lock().remove(id);
-                    return Ok(ExecutionState::Ended(result));
+                    return Ok(JobExecutionState::Ended(result));
                 }
             }
             let progress = execution.progress.lock().clone();
-            Ok(ExecutionState::Running(progress))
+            Ok(JobExecutionState::Running(progress))
         }
     }
 }
@@ -242,25 +244,25 @@ pub async fn answer(
 async fn offer_or_start(
     node: &Arc<Node>,
     id: &str,
-    order: JobOrder,
-) -> Result<ExecutionState, AdminError> {
+    order: JobControlRequest,
+) -> Result<JobExecutionState, AdminError> {
     let Some(storage) = node.jobs.executions.storage.get() else {
-        return Ok(ExecutionState::Absent);
+        return Ok(JobExecutionState::Absent);
     };
     // The store reads the records itself, so a late order starts nothing that has ended.
-    let mut jobs = find::all(&DynamoBackend::new(node.clone()))
+    let mut jobs = specs::all(&DynamoBackend::new(node.clone()))
         .await?
         .into_iter();
     let found = jobs.find(|job| job.id == id && job.is_ready);
     let job = match found.map(|job| job.work) {
         Some(JobKind::External(job)) if can_run(node, &job) => job,
-        _ => return Ok(ExecutionState::Absent),
+        _ => return Ok(JobExecutionState::Absent),
     };
     let mut all = node.jobs.executions.all.lock();
-    if order == JobOrder::Offer {
+    if order == JobControlRequest::Offer {
         let failure = node.jobs.executions.last_failure.lock();
         let failure = failure.as_ref().filter(|(job, _)| job == id);
-        return Ok(ExecutionState::Offered(JobOffer {
+        return Ok(JobExecutionState::Offered(JobHostOffer {
             since_failure: failure.map_or(Duration::MAX, |(_, at)| node.world.since(*at)),
             executions: all.len(),
         }));
@@ -282,7 +284,7 @@ async fn offer_or_start(
         result: super::spawn(node, attempt.run(job).map_err(note_failure)).shared(),
         progress,
     });
-    Ok(ExecutionState::Running(None))
+    Ok(JobExecutionState::Running(None))
 }
 
 #[cfg(test)]
@@ -301,7 +303,7 @@ mod tests {
             (&[(7, 0), (13, 0), (1, 0)], 2),
         ];
         for (stores, expected) in cases {
-            let offer = |&(seconds, executions): &(u64, usize)| JobOffer {
+            let offer = |&(seconds, executions): &(u64, usize)| JobHostOffer {
                 since_failure: Duration::from_secs(seconds),
                 executions,
             };

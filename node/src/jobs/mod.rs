@@ -1,7 +1,7 @@
 //! The registry of background jobs: backfills, removals, expiry, a standby, and the backups, restores, imports and exports of tables.
 //!
-//! **The leader of range 1 owns all jobs.** It finds them ([`find`]), starts them, tries them again and reports on them. It carries out
-//! the [`maintenance`] of tables itself. An [`external`] job needs an archive or a bucket, so the owner has a suitable store execute it.
+//! **The leader of range 1 owns all jobs.** It derives their [`specs`], starts them, tries them again and reports on them. It carries out
+//! the [`table_jobs`] itself. An [`external`] job needs an archive or a bucket, so the owner has a suitable store execute it.
 //!
 //! Invariants:
 //! - jobs-follow-records: a job exists exactly while a record of range 1 asks for it. The registry stores nothing, so it writes nothing
@@ -14,18 +14,18 @@
 
 mod execute;
 pub mod external;
-pub mod find;
-pub mod maintenance;
+pub mod specs;
+pub mod table_jobs;
 mod transfers;
 
 use crate::admin::wire::{JobInfo, JobProgress};
 use crate::tables::DynamoBackend;
 use crate::Node;
-use find::{JobKind, JobSpec};
 use futures::future::RemoteHandle;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use rangekv_proto::StoreId;
+use specs::{JobKind, JobSpec};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ pub async fn run(node: Arc<Node>) {
             jobs.owned.lock().clear();
             continue;
         }
-        match find::all(&ranges).await {
+        match specs::all(&ranges).await {
             Ok(found) => jobs.start_due(&ranges, found),
             Err(error) => tracing::debug!(%error, "the records of jobs could not be read"),
         }
@@ -102,7 +102,7 @@ pub async fn run(node: Arc<Node>) {
 }
 
 impl JobRegistry {
-    /// `wake` is that of the store's [`NotifyingPlacementModel`](crate::placement::writes::NotifyingPlacementModel).
+    /// `wake` is that of the store's [`NotifyingPlacementModel`](crate::placement::notifying_model::NotifyingPlacementModel).
     pub(crate) fn new(wake: Arc<Notify>) -> JobRegistry {
         JobRegistry {
             wake,
@@ -145,7 +145,7 @@ impl JobRegistry {
             // A standby never ends, so its progress must show that it has recovered.
             owned
                 .error
-                .take_if(|_| id == find::STANDBY && progress.is_some());
+                .take_if(|_| id == specs::STANDBY && progress.is_some());
             (owned.store, owned.progress) = (Some(store), progress);
         }
     }
@@ -218,7 +218,7 @@ async fn attempt(ranges: DynamoBackend, job: JobSpec) -> Result<Duration, String
             .map(|()| RETRY_AFTER);
     };
     let _turn = match maintenance {
-        maintenance::MaintenanceJob::Expire(_) => Some(node.jobs.expiry_turn.lock().await),
+        table_jobs::TableMaintenanceJob::Expire(_) => Some(node.jobs.expiry_turn.lock().await),
         _ => None,
     };
     node.jobs.report(&job.id, node.identity.store_id(), None);

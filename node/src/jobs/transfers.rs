@@ -6,17 +6,17 @@
 use super::execute::JobAttempt;
 use crate::backups::replace_transfer;
 use anyhow::{anyhow, Result};
-use rangekv_backup::restore::{closing, silent_ms, table, RestoreSite};
+use rangekv_backup::restore::{imports, silent_ms, table, RestoreTarget};
 use rangekv_backup::Error;
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
-use rangekv_router_dynamo::request::Parameters;
+use rangekv_router_dynamo::request::RequestParams;
 use rangekv_router_dynamo::transfers::{request_of, ExportOutput, ImportInput};
 
 /// The files of an import.
 pub(super) fn input(job: &TableTransfer) -> Result<ImportInput> {
-    let input = Parameters::of(&request_of(job)).and_then(|it| ImportInput::of(&it));
+    let input = RequestParams::of(&request_of(job)).and_then(|it| ImportInput::of(&it));
     input.map_err(|error| anyhow!(error.message))
 }
 
@@ -31,7 +31,7 @@ fn failed(job: &TableTransfer, code: &str, failure: String) -> TableTransfer {
 impl JobAttempt {
     /// Takes the next step of an import. It is never interrupted: it stops by itself within a second when its table is deleted, or when
     /// another attempt has taken the table's fencing token.
-    pub(super) async fn import(&self, site: RestoreSite<'_>, job: &TableTransfer) -> Result<()> {
+    pub(super) async fn import(&self, site: RestoreTarget<'_>, job: &TableTransfer) -> Result<()> {
         match table::current(site, job.table_id).await? {
             Some(table) if is_loading(&table) => self.load(site, job, &table).await,
             // Its plan is being published.
@@ -47,17 +47,17 @@ impl JobAttempt {
     /// Loads the table and opens it, unless another attempt does.
     async fn load(
         &self,
-        site: RestoreSite<'_>,
+        site: RestoreTarget<'_>,
         job: &TableTransfer,
         table: &TableRecord,
     ) -> Result<()> {
-        let (input, now_ms) = (input(job)?, closing::time_ms(site).await?);
+        let (input, now_ms) = (input(job)?, imports::time_ms(site).await?);
         let earlier = site.record(&table::record_name(table.id)).await?;
-        if earlier.is_some_and(|it| silent_ms(&it, now_ms) < 3 * closing::SILENT_MS) {
+        if earlier.is_some_and(|it| silent_ms(&it, now_ms) < 3 * imports::SILENT_MS) {
             return Ok(());
         }
         let source = format!("s3://{}/{}", input.bucket, input.prefix);
-        let mut loader = match closing::close_table(site, table, &source).await {
+        let mut loader = match imports::close_table(site, table, &source).await {
             // Another node was quicker.
             Err(Error::Refused(_)) => return Ok(()),
             closed => closed?,
@@ -67,11 +67,11 @@ impl JobAttempt {
             (empty.items, empty.bad_items, empty.bytes) = (0, 0, 0);
             let into = (table, &mut loader);
             let loaded = match self.storage.import(site, into, &input, empty.clone()).await {
-                Err(Error::Refused(_)) => return Ok(closing::discard(site, loader).await?),
+                Err(Error::Refused(_)) => return Ok(imports::discard(site, loader).await?),
                 loaded => loaded?,
             };
             if table::current(site, table.id).await?.is_none() {
-                return Ok(closing::discard(site, loader).await?);
+                return Ok(imports::discard(site, loader).await?);
             }
             let result = match &loaded {
                 Ok(it) if it.bad_items > 0 => {
@@ -88,10 +88,10 @@ impl JobAttempt {
                 return Ok(());
             }
             if loaded.is_err() {
-                return Ok(closing::discard(site, loader).await?);
+                return Ok(imports::discard(site, loader).await?);
             }
         }
-        Ok(closing::open_table(site, loader, table, table).await?)
+        Ok(imports::open_table(site, loader, table, table).await?)
     }
 
     /// Runs an export until it ends, or is no longer wanted.

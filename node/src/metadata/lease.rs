@@ -26,7 +26,7 @@ pub(super) type LeaseWatcher = Box<dyn Fn(MetadataLease) + Send>;
 
 /// The nodes that have no newer copy than this node.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Quorum {
+pub(super) enum MetadataQuorum {
     PlacementRange,
     AllStores,
     /// With whether another store that has answered has a lease.
@@ -36,15 +36,15 @@ pub(super) enum Quorum {
 }
 
 /// The `lease` after `quorum` has answered a question that was asked at the uptime `asked`.
-fn renewed(mut lease: MetadataLease, quorum: Quorum, asked: Duration) -> MetadataLease {
+fn renewed(mut lease: MetadataLease, quorum: MetadataQuorum, asked: Duration) -> MetadataLease {
     let after = |time: Duration| (asked + time).as_millis() as u64;
     let has_ended = lease.usable_until_ms <= after(Duration::ZERO);
     match quorum {
-        Quorum::PlacementRange => {
+        MetadataQuorum::PlacementRange => {
             lease.current_until_ms = lease.current_until_ms.max(after(CURRENT))
         }
-        Quorum::Majority { has_lease: false } if has_ended => return lease,
-        Quorum::Majority { .. } | Quorum::AllStores => {}
+        MetadataQuorum::Majority { has_lease: false } if has_ended => return lease,
+        MetadataQuorum::Majority { .. } | MetadataQuorum::AllStores => {}
     }
     lease.usable_until_ms = lease.usable_until_ms.max(after(USABLE));
     lease
@@ -72,7 +72,7 @@ impl MetadataCache {
     }
 
     /// Renews the lease. The copy must be as new as that of `quorum`.
-    pub(super) fn renew(&self, quorum: Quorum, asked: Duration) {
+    pub(super) fn renew(&self, quorum: MetadataQuorum, asked: Duration) {
         let watchers = self.lease_watchers.lock();
         let lease = renewed(*self.lease.borrow(), quorum, asked);
         self.lease.send_replace(lease);
@@ -86,17 +86,17 @@ mod tests {
 
     #[test]
     fn a_majority_prolongs_a_lease_and_begins_none() {
-        let majority = |has_lease| Quorum::Majority { has_lease };
+        let majority = |has_lease| MetadataQuorum::Majority { has_lease };
         let mut lease = MetadataLease::default();
         // The quorum, the second at which it was asked, and the seconds until which the copy is then current and usable.
         for (quorum, asked, expected) in [
             (majority(false), 0, [0, 0]),
-            (Quorum::AllStores, 1, [0, 11]),
+            (MetadataQuorum::AllStores, 1, [0, 11]),
             (majority(false), 10, [0, 20]),
             (majority(false), 20, [0, 20]),
             (majority(true), 21, [0, 31]),
-            (Quorum::PlacementRange, 50, [52, 60]),
-            (Quorum::PlacementRange, 40, [52, 60]),
+            (MetadataQuorum::PlacementRange, 50, [52, 60]),
+            (MetadataQuorum::PlacementRange, 40, [52, 60]),
         ] {
             lease = renewed(lease, quorum, Duration::from_secs(asked));
             let found = [lease.current_until_ms, lease.usable_until_ms];

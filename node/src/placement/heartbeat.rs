@@ -1,12 +1,12 @@
 //! This store's heartbeats to the placement driver.
 //!
-//! The `pd` crate decides when to report, and what ([`HeartbeatState`]). This module gathers the metrics,
+//! The `pd` crate decides when to report, and what ([`HeartbeatClient`]). This module gathers the metrics,
 //! sends them, and passes the answers on: routes go to the router's cache, addresses to the book, and orders
 //! to [`orders`](super::orders).
 
 use crate::client::Client;
 use crate::health::HealthFinding;
-use crate::identity::address_book::{AddressBook, StoreEntry};
+use crate::identity::address_book::{AddressBook, AddressBookEntry};
 use crate::identity::atomic_file::DurableFileError;
 use crate::identity::{witness, DataDirVersions, Identity};
 use crate::Node;
@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
-use rangekv_pd::client::{HeartbeatState, HeartbeatUpdate, LaggingVoters, GAP_MS};
-use rangekv_pd::operator::{PlannedStep, StepOrder};
+use rangekv_pd::heartbeat::{HeartbeatClient, HeartbeatUpdate, LaggingVoters, GAP_MS};
+use rangekv_pd::operator::{PlannedStep, StepCommand};
 use rangekv_pd::schedule::split_ranges::{is_burden, BURDEN_QPS_MIN};
 use rangekv_pd::state::StoreState;
 use rangekv_proto::internal::{
@@ -29,7 +29,7 @@ use rangekv_proto::{
 use rangekv_store::event::Event;
 use rangekv_store::measure::meter::LoadMeter;
 use rangekv_store::meta::spans;
-use rangekv_store::wire::{self, Envelope, EnvelopePayload};
+use rangekv_store::wire::{self, EnvelopePayload, RaftEnvelope};
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -50,7 +50,7 @@ pub struct HeartbeatSender {
     /// answers this store would look for another placement driver, and the present one would not hear of it.
     pub reports: Client,
     /// The protocol's state.
-    pub state: Mutex<HeartbeatState>,
+    pub state: Mutex<HeartbeatClient>,
     /// What this store and the placement driver know of each other.
     pub membership_state: MembershipState,
     /// Why the placement driver has last rejected this store.
@@ -136,7 +136,7 @@ impl HeartbeatSender {
         HeartbeatSender {
             trigger,
             reports,
-            state: Mutex::new(HeartbeatState::new(me.store_id(), me.incarnation)),
+            state: Mutex::new(HeartbeatClient::new(me.store_id(), me.incarnation)),
             membership_state: MembershipState::default(),
             rejected: watch::Sender::default(),
         }
@@ -269,7 +269,7 @@ impl Node {
         let (state, member) = (&self.heartbeats.state, &self.heartbeats.membership_state);
         let stopping = heartbeat.stopping && member.stopping.load(Relaxed);
         let heartbeat = heartbeat.encode_to_vec().into();
-        let within = Duration::from_millis(rangekv_pd::client::LOST_MS);
+        let within = Duration::from_millis(rangekv_pd::heartbeat::LOST_MS);
         let reply = self.heartbeats.reports.heartbeat(heartbeat, within).await;
         let decode = |bytes| HeartbeatReply::decode(bytes).map_err(|e| e.to_string());
         let reply = match reply.map_err(|e| e.to_string()).and_then(decode) {
@@ -378,7 +378,7 @@ impl Node {
         }
     }
 
-    fn begin_order(self: &Arc<Self>, order: StepOrder) {
+    fn begin_order(self: &Arc<Self>, order: StepCommand) {
         let (operator, group) = (order.operator, order.range.0);
         let (step, reason) = (order.step.to_string(), order.reason.clone());
         let attributes = [
@@ -411,7 +411,7 @@ impl Node {
 
     /// A newer configuration of the range doesn't have this store's replica.
     fn remove_replica(&self, gone: &ReplicaReport) {
-        let envelope = Envelope {
+        let envelope = RaftEnvelope {
             range: RangeId(gone.range),
             from: ReplicaId(0),
             to: ReplicaId(gone.replica),
@@ -559,6 +559,6 @@ pub fn learn_stores(book: &AddressBook, stores: &[StoreRecord]) -> Result<bool, 
     for store in removed {
         book.remove(StoreId(store.store))?;
     }
-    let entry = |s: &StoreRecord| (StoreId(s.store), StoreEntry::from(s));
+    let entry = |s: &StoreRecord| (StoreId(s.store), AddressBookEntry::from(s));
     book.update(present.into_iter().map(entry))
 }

@@ -6,16 +6,16 @@
 //! majority of the remaining voters has acknowledged a log entry that was proposed for this purpose. Only `store remove --force` is
 //! exempt. A store that fails after its acknowledgement is an ordinary failure.
 
-use crate::admin::groups::{ask, leader_status, replica_status};
+use crate::admin::raft_state::{ask, leader_status, replica_status};
 use crate::admin::stores::store_name;
 use crate::admin::POLL_INTERVAL;
 use crate::Node;
 use prost::Message;
-use rangekv_pd::leader::StopCheck;
+use rangekv_pd::leader::StoreStopVerdict;
 use rangekv_pd::operator::MemberChange;
 use rangekv_proto::internal::{admin_command::Kind, AdminReply};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
-use rangekv_store::recover::has_quorum;
+use rangekv_store::unsafe_recovery::has_quorum;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ pub(super) async fn prove_change(
 }
 
 /// Why the store of `check` is needed, a sentence for each reason; empty = all its ranges have a majority without it.
-pub(crate) async fn obstacles(node: &Node, check: StopCheck) -> Vec<String> {
+pub(crate) async fn obstacles(node: &Node, check: StoreStopVerdict) -> Vec<String> {
     if !check.obstacles.is_empty() {
         return check.obstacles;
     }

@@ -6,6 +6,6 @@ pub(crate) mod majority;
 pub mod orders;
 
 pub mod leader;
-pub mod writes;
+pub mod notifying_model;
 
 pub use leader::PlacementServer;

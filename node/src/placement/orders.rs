@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
-use rangekv_pd::operator::{PlannedStep, StepOrder};
+use rangekv_pd::operator::{PlannedStep, StepCommand};
 use rangekv_proto::internal::placement_command::{AllocateIds, BumpCatalog, Kind};
 use rangekv_proto::internal::HeartbeatReply;
 use rangekv_proto::{RangeDescriptor, Request, TraceMark};
@@ -24,7 +24,7 @@ impl Node {
     /// Under `mark` the request is traced. The error says why nothing, or perhaps nothing, was done.
     pub(super) async fn carry_out(
         &self,
-        mut order: StepOrder,
+        mut order: StepCommand,
         mark: TraceMark,
     ) -> Result<(), String> {
         let cell = self.shared.cell(order.range);

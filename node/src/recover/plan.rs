@@ -30,14 +30,14 @@ pub struct RecoveryPlan {
     /// The greatest id of a range, replica or store that any survivor knows.
     pub highest_id: u64,
     /// The survivors for which the plan was made.
-    pub stores: Vec<PlannedStore>,
+    pub stores: Vec<SurvivorStore>,
     /// The outcome for each range that a survivor holds.
-    pub ranges: Vec<PlannedRange>,
+    pub ranges: Vec<RangeRecoveryPlan>,
 }
 
 /// A survivor, as it was surveyed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlannedStore {
+pub struct SurvivorStore {
     pub store: u64,
     pub name: String,
     /// Incarnation of the store's data directory, in hex.
@@ -48,11 +48,11 @@ pub struct PlannedStore {
 
 /// The decision for one range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlannedRange {
+pub struct RangeRecoveryPlan {
     pub range: u64,
     /// Plans have the name of release 0.2.0, and their ids depend on it.
     #[serde(rename = "fate")]
-    pub outcome: RangeOutcome,
+    pub outcome: RangeRecovery,
     /// Explanation for the administrator.
     pub why: String,
 }
@@ -60,7 +60,7 @@ pub struct PlannedRange {
 /// The outcome of the recovery for one range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum RangeOutcome {
+pub enum RangeRecovery {
     /// The range is left alone: it can elect a leader, or other ranges have all its keys.
     Healthy,
     /// The replica on one store lives on as the only member. Those on other stores end.
@@ -82,8 +82,9 @@ impl RecoveryPlan {
     }
 
     /// The ranges that are recovered.
-    pub fn recovered(&self) -> impl Iterator<Item = &PlannedRange> {
-        let recovered = |r: &&PlannedRange| matches!(r.outcome, RangeOutcome::Recovered { .. });
+    pub fn recovered(&self) -> impl Iterator<Item = &RangeRecoveryPlan> {
+        let recovered =
+            |r: &&RangeRecoveryPlan| matches!(r.outcome, RangeRecovery::Recovered { .. });
         self.ranges.iter().filter(recovered)
     }
 }
@@ -111,7 +112,7 @@ pub fn plan(surveys: &[StoreSurvey], lost: &[String]) -> anyhow::Result<Recovery
     let planned = decide_all(&ranges, &newest(surveys));
     for it in planned
         .iter()
-        .filter(|it| it.outcome != RangeOutcome::Healthy)
+        .filter(|it| it.outcome != RangeRecovery::Healthy)
     {
         check_members(
             it.range,
@@ -121,7 +122,7 @@ pub fn plan(surveys: &[StoreSurvey], lost: &[String]) -> anyhow::Result<Recovery
             &stores,
         )?;
     }
-    let survivor = |s: &StoreSurvey| PlannedStore {
+    let survivor = |s: &StoreSurvey| SurvivorStore {
         store: s.store,
         name: s.name.clone(),
         incarnation: s.incarnation.clone(),
@@ -210,7 +211,7 @@ fn newest(surveys: &[StoreSurvey]) -> Vec<RangeDescriptor> {
 fn decide_all(
     ranges: &BTreeMap<RangeId, Vec<RecoveryCandidate<'_>>>,
     newest: &[RangeDescriptor],
-) -> Vec<PlannedRange> {
+) -> Vec<RangeRecoveryPlan> {
     let mut served = BTreeSet::new();
     loop {
         let (mut planned, before) = (Vec::new(), served.clone());
@@ -221,13 +222,13 @@ fn decide_all(
             let (outcome, why) = if !newer.is_empty() && uncovered(range, newer.clone()).is_empty()
             {
                 let why = "it no longer exists, and other ranges have all its keys";
-                (RangeOutcome::Healthy, why.into())
+                (RangeRecovery::Healthy, why.into())
             } else {
                 let decision = decide(&ranges[&range.id], &awaited, newer.first());
-                served.extend((decision.0 != RangeOutcome::Refused).then_some(range.id));
+                served.extend((decision.0 != RangeRecovery::Refused).then_some(range.id));
                 decision
             };
-            planned.push(PlannedRange {
+            planned.push(RangeRecoveryPlan {
                 range: range.id.0,
                 outcome,
                 why,
@@ -244,7 +245,7 @@ fn decide(
     found: &[RecoveryCandidate<'_>],
     awaited: &BTreeSet<StoreId>,
     newer: Option<&RangeDescriptor>,
-) -> (RangeOutcome, String) {
+) -> (RangeRecovery, String) {
     let rank = |f: &&RecoveryCandidate<'_>| {
         let is_member = f.role_in(&f.last).is_some();
         (f.log_end(), is_member, Reverse(f.store.store))
@@ -253,15 +254,15 @@ fn decide(
     if goes_on(found, awaited) {
         let replicas = best.last.replicas.len();
         let why = format!("a majority of its {replicas} replicas is left");
-        return (RangeOutcome::Healthy, why);
+        return (RangeRecovery::Healthy, why);
     }
     if let Some(other) = newer {
         let why = format!("range {} holds keys of it in a later version", other.id);
-        return (RangeOutcome::Refused, why);
+        return (RangeRecovery::Refused, why);
     }
     if !best.replica.refused.is_empty() {
         let why = format!("{}: {}", best.store.name, best.replica.refused);
-        return (RangeOutcome::Refused, why);
+        return (RangeRecovery::Refused, why);
     }
     let stores = found.iter().map(|f| f.store.store);
     let SurveyedReplica {
@@ -279,7 +280,7 @@ fn decide(
     if best.replica.splits {
         why += "; one of them cuts it in two, and the new half must be surveyed after a start";
     }
-    let outcome = RangeOutcome::Recovered {
+    let outcome = RangeRecovery::Recovered {
         on: best.store.store,
         ends_on: stores.filter(|s| *s != best.store.store).collect(),
     };
@@ -322,18 +323,18 @@ pub fn describe(plan: &RecoveryPlan, surveys: &[StoreSurvey]) -> String {
         let known = newest.iter().find(|d| d.id.0 == range.range);
         let bounds = known.map_or(String::new(), |d| format!(" {}", span(&d.start, &d.end)));
         let outcome = match &range.outcome {
-            RangeOutcome::Healthy => "left alone".into(),
-            RangeOutcome::Recovered { on, ends_on } if ends_on.is_empty() => {
+            RangeRecovery::Healthy => "left alone".into(),
+            RangeRecovery::Recovered { on, ends_on } if ends_on.is_empty() => {
                 format!("LOST ITS MAJORITY, lives on on {}", name(*on))
             }
-            RangeOutcome::Recovered { on, ends_on } => {
+            RangeRecovery::Recovered { on, ends_on } => {
                 let ends = Vec::from_iter(ends_on.iter().map(|s| name(*s))).join(", ");
                 format!(
                     "LOST ITS MAJORITY, lives on on {}, ends on {ends}",
                     name(*on)
                 )
             }
-            RangeOutcome::Refused => "LOST ITS MAJORITY, can't be recovered".into(),
+            RangeRecovery::Refused => "LOST ITS MAJORITY, can't be recovered".into(),
         };
         out += &format!("range {}{bounds}: {outcome}: {}\n", range.range, range.why);
         for survey in surveys {
@@ -355,7 +356,7 @@ pub fn describe(plan: &RecoveryPlan, surveys: &[StoreSurvey]) -> String {
     }
     let recovered = plan.recovered().count();
     if recovered == 0 {
-        let is_left_alone = |r: &PlannedRange| r.outcome == RangeOutcome::Healthy;
+        let is_left_alone = |r: &RangeRecoveryPlan| r.outcome == RangeRecovery::Healthy;
         if gaps.is_empty() && plan.ranges.iter().all(is_left_alone) {
             return out + "nothing is to be recovered";
         }

@@ -1,15 +1,15 @@
 //! `CLUSTER METARAFT`: the placement driver's group.
 
 use crate::admin::failure::AdminError;
-use crate::admin::groups::leader_status;
-use crate::admin::members::ChangeProgress;
+use crate::admin::members::MemberChangePhase;
+use crate::admin::raft_state::leader_status;
 use crate::admin::stores::{role_name, store_name};
-use crate::admin::wire::ManualChange;
+use crate::admin::wire::ManualConfChange;
 use crate::admin::ClusterAdmin;
 use crate::sentinel::cluster_view;
 use crate::Node;
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_proto::{ReplicaRole, StoreId, PLACEMENT_RANGE};
 use rangekv_router_redis::session::MetaraftCommand;
@@ -24,7 +24,7 @@ const CHANGE_TIME_BUDGET: Duration = Duration::from_secs(4);
 pub async fn run(
     node: &Node,
     what: MetaraftCommand,
-    protocol: Protocol,
+    protocol: RespVersion,
 ) -> Result<Bytes, AdminError> {
     match what {
         MetaraftCommand::Members => members(node, protocol).await,
@@ -32,15 +32,15 @@ pub async fn run(
         MetaraftCommand::AddLearner { store, address } => {
             let store = find(node, &store, &address).await?;
             let voter = false;
-            change(node, ManualChange::Add { store, voter }).await
+            change(node, ManualConfChange::Add { store, voter }).await
         }
         MetaraftCommand::Promote(store) => {
             let store = find(node, &store, "").await?;
-            change(node, ManualChange::Promote { store }).await
+            change(node, ManualConfChange::Promote { store }).await
         }
         MetaraftCommand::Remove(store) => {
             let store = find(node, &store, "").await?;
-            change(node, ManualChange::Remove { store }).await
+            change(node, ManualConfChange::Remove { store }).await
         }
     }
 }
@@ -52,17 +52,17 @@ async fn find(node: &Node, store: &str, address: &str) -> Result<u64, AdminError
     Ok(ClusterAdmin::of(node).find(&store, address).await?.0)
 }
 
-async fn change(node: &Node, change: ManualChange) -> Result<Bytes, AdminError> {
+async fn change(node: &Node, change: ManualConfChange) -> Result<Bytes, AdminError> {
     let progress = ClusterAdmin::of(node).pursue(PLACEMENT_RANGE, change, CHANGE_TIME_BUDGET);
     match progress.await? {
-        ChangeProgress::Met(_) => Ok(reply::ok()),
-        ChangeProgress::UnderWay(waits_for) => Ok(reply::error(&format!(
+        MemberChangePhase::Met(_) => Ok(reply::ok()),
+        MemberChangePhase::UnderWay(waits_for) => Ok(reply::error(&format!(
             "TRYAGAIN the change is under way: {waits_for}"
         ))),
     }
 }
 
-async fn members(node: &Node, protocol: Protocol) -> Result<Bytes, AdminError> {
+async fn members(node: &Node, protocol: RespVersion) -> Result<Bytes, AdminError> {
     let (leader, group) = leader_status(node, PLACEMENT_RANGE, STATUS_TIME_MAX).await?;
     let view = cluster_view(node);
     let mut reply = ReplyWriter::new(protocol);
@@ -81,7 +81,7 @@ async fn members(node: &Node, protocol: Protocol) -> Result<Bytes, AdminError> {
     Ok(reply.finish())
 }
 
-async fn status(node: &Node, protocol: Protocol) -> Result<Bytes, AdminError> {
+async fn status(node: &Node, protocol: RespVersion) -> Result<Bytes, AdminError> {
     let (status, group) = leader_status(node, PLACEMENT_RANGE, STATUS_TIME_MAX).await?;
     let leader = group.replicas.iter().find(|r| r.id.0 == status.replica);
     let leader = leader.map_or(StoreId(0), |r| r.store);

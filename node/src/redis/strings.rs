@@ -4,12 +4,12 @@ use crate::client::{RouteTarget, REQUEST_TIME_MAX};
 use crate::request_memory as request;
 use crate::Node;
 use bytes::Bytes;
-use rangekv_model::cache::CacheState;
-use rangekv_model_redis::answer::RangeAnswer;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eviction::KeyAccessStatistics;
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::{self, Database};
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_proto::reservation::copies;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::client::{each_range, ClusterClient};
@@ -32,7 +32,7 @@ pub struct LocalKeyPage {
 }
 
 /// Why a request has failed.
-pub enum StringRequestError {
+pub enum KvRequestError {
     /// The request is at fault.
     Invalid(String),
     /// The cluster is at fault. `leader` has the name and the addresses of the range's leader, if that is known.
@@ -40,9 +40,9 @@ pub enum StringRequestError {
 }
 
 /// Sets a string, whatever was there; returns when it is on a majority's disks.
-pub async fn set(node: &Node, key: &Bytes, value: &Bytes) -> Result<(), StringRequestError> {
+pub async fn set(node: &Node, key: &Bytes, value: &Bytes) -> Result<(), KvRequestError> {
     if node.eviction.full_databases().contains(0) {
-        return Err(StringRequestError::Invalid(
+        return Err(KvRequestError::Invalid(
             CommandError::MemoryExceeded.to_string(),
         ));
     }
@@ -51,14 +51,14 @@ pub async fn set(node: &Node, key: &Bytes, value: &Bytes) -> Result<(), StringRe
 }
 
 /// A string, as of now.
-pub async fn get(node: &Node, key: &Bytes) -> Result<Option<Bytes>, StringRequestError> {
+pub async fn get(node: &Node, key: &Bytes) -> Result<Option<Bytes>, KvRequestError> {
     let words = [Bytes::from_static(b"GET"), key.clone()];
     let found = checked(command(node, key, true, &words).await?)?;
     reply::bulk(&found).ok_or_else(strange)
 }
 
 /// Deletes a key, of whatever type; whether it was there.
-pub async fn delete(node: &Node, key: &Bytes) -> Result<bool, StringRequestError> {
+pub async fn delete(node: &Node, key: &Bytes) -> Result<bool, KvRequestError> {
     let words = [Bytes::from_static(b"DEL"), key.clone()];
     let deleted = checked(command(node, key, false, &words).await?)?;
     Ok(reply::int(&deleted).ok_or_else(strange)? > 0)
@@ -70,7 +70,7 @@ pub async fn list(
     node: &Node,
     cursor: Option<Bytes>,
     limit: usize,
-) -> Result<LocalKeyPage, StringRequestError> {
+) -> Result<LocalKeyPage, KvRequestError> {
     let me = node.identity.store_id();
     let end = keys::slot_start(keys::SLOTS);
     let began = node.world.uptime();
@@ -143,7 +143,7 @@ async fn command(
     key: &Bytes,
     read_only: bool,
     words: &[Bytes],
-) -> Result<Bytes, StringRequestError> {
+) -> Result<Bytes, KvRequestError> {
     let key = keys::record_key(Database::ZERO, key);
     evaluate(node, &key, read_only, words, node.world.uptime()).await
 }
@@ -155,16 +155,16 @@ async fn evaluate(
     read_only: bool,
     words: &[Bytes],
     began: Duration,
-) -> Result<Bytes, StringRequestError> {
+) -> Result<Bytes, KvRequestError> {
     // Who does not answer is forgotten as leader; whom it was asked of is worth telling.
     let leader = leader(node, RouteTarget::Key(record));
-    let command = encode_command(Protocol::Resp2, node.layout().first(), words);
+    let command = encode_command(RespVersion::Resp2, node.layout().first(), words);
     let within = REQUEST_TIME_MAX.saturating_sub(node.world.since(began));
     let command = RangeCommand::at(record.clone(), EvaluatorId::REDIS, read_only, command);
     let asked = node.client.within(within).command(command).await;
     let reply = asked.map_err(|error| {
         let why = match error {
-            RouterError::Invalid(why) => return StringRequestError::Invalid(why),
+            RouterError::Invalid(why) => return KvRequestError::Invalid(why),
             RouterError::OutcomeUnknown(why) => {
                 format!("outcome unknown: {why}; the write may or may not take effect")
             }
@@ -172,7 +172,7 @@ async fn evaluate(
             RouterError::Unavailable(why) => why,
             RouterError::Busy(why) => why.to_string(),
         };
-        StringRequestError::Unavailable { why, leader }
+        KvRequestError::Unavailable { why, leader }
     })?;
     // Only reads have large replies.
     if reply.len() >= request::FREE_BYTES && !request::reserve(copies::VALUE_AS_JSON * reply.len())
@@ -195,20 +195,20 @@ fn leader(node: &Node, target: RouteTarget<'_>) -> Option<Value> {
 }
 
 /// A reply that is no error of Redis's.
-fn checked(reply: Bytes) -> Result<Bytes, StringRequestError> {
+fn checked(reply: Bytes) -> Result<Bytes, KvRequestError> {
     if reply::is_error(&reply) {
         let text = String::from_utf8_lossy(&reply[1..]);
-        Err(StringRequestError::Invalid(text.trim_end().to_owned()))
+        Err(KvRequestError::Invalid(text.trim_end().to_owned()))
     } else {
         Ok(reply)
     }
 }
 
-fn strange() -> StringRequestError {
+fn strange() -> KvRequestError {
     unavailable("the range's leader is of another version: its answer is not understood")
 }
 
-fn unavailable(why: impl Into<String>) -> StringRequestError {
+fn unavailable(why: impl Into<String>) -> KvRequestError {
     let why = why.into();
-    StringRequestError::Unavailable { why, leader: None }
+    KvRequestError::Unavailable { why, leader: None }
 }

@@ -4,11 +4,11 @@
 //! have it. The leader is asked where its log ends, which is after the write, and then which replicas have
 //! reached that index.
 
-use crate::admin::groups::leader_status;
+use crate::admin::raft_state::leader_status;
 use crate::client::RouteTarget;
 use crate::Node;
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_proto::RangeId;
@@ -41,7 +41,7 @@ pub struct ReceivedAcks {
 
 impl ReceivedAcks {
     /// The reply to `WAIT`, or to `WAITAOF`, which tells both counts.
-    pub fn reply(self, both: bool, protocol: Protocol) -> Bytes {
+    pub fn reply(self, both: bool, protocol: RespVersion) -> Bytes {
         if !both {
             return reply::int(self.replicas as i64);
         }

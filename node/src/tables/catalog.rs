@@ -3,7 +3,7 @@
 //! A catalog older than [`FRESH`] is read again before it is used, and so is one that has no usable table of the name asked
 //! for. While the placement driver has no leader, known tables are served for another [`STALE_MAX`]. A
 //! deleted table keeps its name until no node that hears the placement driver can take the table for alive
-//! (`jobs/maintenance.rs`).
+//! (`jobs/table_jobs.rs`).
 
 use crate::client::{Client, REQUEST_TIME_MAX};
 use parking_lot::Mutex;

@@ -6,7 +6,7 @@
 
 use super::DynamoBackend;
 use parking_lot::Mutex;
-use rangekv_model_dynamo::command::{Expressions, PageRequest};
+use rangekv_model_dynamo::command::{OperationExpressions, ScanPageRequest};
 use rangekv_model_dynamo::keys;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::each_range;
@@ -84,14 +84,14 @@ async fn scan(
     record: &TableRecord,
     id: u32,
 ) -> Result<(u64, u64), DynamoError> {
-    let page = PageRequest {
+    let page = ScanPageRequest {
         table: table::model(record)?,
         start: keys::table_start(id),
         end: keys::table_end(id),
         reverse: false,
         items_max: u32::MAX,
         bytes_max: STEP_BYTES,
-        expressions: Expressions::default(),
+        expressions: OperationExpressions::default(),
         count_only: true,
     };
     let (mut items, mut bytes) = (0, 0);

@@ -20,7 +20,7 @@ use rangekv_router::client::ClusterClient;
 use rangekv_router::retry::RouterError;
 use rangekv_router::txn::work::TxnWork;
 use rangekv_router::txn::TxnFailure;
-use rangekv_router_dynamo::backend::{self, Backend, CrossRangeItems};
+use rangekv_router_dynamo::backend::{self, Backend, CrossRangeHints};
 use rangekv_router_dynamo::error::DynamoError;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -47,7 +47,7 @@ pub struct DynamoBackend {
     pub node: Arc<Node>,
     catalog: Arc<TableCatalogCache>,
     pub(super) counts: Arc<TableItemCounts>,
-    cross_range_items: Arc<CrossRangeItems>,
+    cross_range_items: Arc<CrossRangeHints>,
 }
 
 impl DynamoBackend {
@@ -91,7 +91,7 @@ impl Backend for DynamoBackend {
         }
     }
 
-    fn cross_range_items(&self) -> &CrossRangeItems {
+    fn cross_range_items(&self) -> &CrossRangeHints {
         &self.cross_range_items
     }
 

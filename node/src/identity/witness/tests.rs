@@ -1,6 +1,6 @@
 use super::*;
 use crate::identity::address_book::AddressBook;
-use crate::identity::membership::Addresses;
+use crate::identity::membership::StoreAddresses;
 use crate::identity::DataDir;
 use rangekv_pd::state::StoreRole;
 use std::path::Path;
@@ -11,7 +11,14 @@ fn start(dir: &Path, store: u64, number: u64, sequence: u64) -> Arc<Membership> 
     let data = DataDir::open(dir).unwrap();
     let book = Arc::new(AddressBook::open(data.files.clone()).unwrap());
     let (name, role) = (format!("n{store}"), StoreRole::Store);
-    let member = Membership::new(data, None, name.clone(), role, Addresses::default(), book);
+    let member = Membership::new(
+        data,
+        None,
+        name.clone(),
+        role,
+        StoreAddresses::default(),
+        book,
+    );
     let address = |store| pb::StoreAddress {
         store,
         ..pb::StoreAddress::default()

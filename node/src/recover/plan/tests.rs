@@ -65,7 +65,7 @@ fn names(list: &str) -> Vec<String> {
     list.split(',').map(str::to_owned).collect()
 }
 
-fn outcomes(plan: &RecoveryPlan) -> Vec<(u64, RangeOutcome)> {
+fn outcomes(plan: &RecoveryPlan) -> Vec<(u64, RangeRecovery)> {
     plan.ranges
         .iter()
         .map(|r| (r.range, r.outcome.clone()))
@@ -83,7 +83,7 @@ fn the_most_advanced_log_lives_on() {
         survey(2, vec![replica(&r1, 2, 9, 41), replica(&r2, 2, 7, 50)]),
     ];
     let plan = plan(&surveys, &names("n3,n4,5")).unwrap();
-    let on_two = RangeOutcome::Recovered {
+    let on_two = RangeRecovery::Recovered {
         on: 2,
         ends_on: vec![1],
     };
@@ -118,7 +118,7 @@ fn a_majority_that_is_left_is_left_alone() {
         survey(2, vec![replica(&r2, 2, 5, 9)]),
     ];
     let plan = plan(&surveys, &names("n3")).unwrap();
-    assert_eq!(outcomes(&plan), [(2, RangeOutcome::Healthy)]);
+    assert_eq!(outcomes(&plan), [(2, RangeRecovery::Healthy)]);
     assert!(describe(&plan, &surveys).contains("nothing is to be recovered"));
 }
 
@@ -157,16 +157,16 @@ fn what_was_cut_or_absorbed_since_does_not_come_back() {
     ];
     let plan = plan(&surveys, &names("n3,n4,n5")).unwrap();
     let outcomes = outcomes(&plan);
-    assert_eq!(outcomes[0], (2, RangeOutcome::Refused));
+    assert_eq!(outcomes[0], (2, RangeRecovery::Refused));
     assert!(matches!(
         outcomes[1].1,
-        RangeOutcome::Recovered { on: 1, .. }
+        RangeRecovery::Recovered { on: 1, .. }
     ));
     // During a merge one log alone can't decide the outcome.
     let mut merging = replica(&whole, 1, 5, 9);
     merging.refused = "it was being merged with a neighbour".into();
     let plan = super::plan(&[survey(1, vec![merging])], &names("n2,n3,n4,n5")).unwrap();
-    assert_eq!(plan.ranges[0].outcome, RangeOutcome::Refused);
+    assert_eq!(plan.ranges[0].outcome, RangeRecovery::Refused);
 }
 
 #[test]
@@ -192,13 +192,13 @@ fn a_lost_name_includes_the_store_that_has_replaced_it() {
     assert_eq!(lost.into_keys().collect::<Vec<u64>>(), [2]);
 }
 
-fn recovered(on: u64, ends_on: &[u64]) -> RangeOutcome {
+fn recovered(on: u64, ends_on: &[u64]) -> RangeRecovery {
     let ends_on = ends_on.to_vec();
-    RangeOutcome::Recovered { on, ends_on }
+    RangeRecovery::Recovered { on, ends_on }
 }
 
 /// The outcomes for a replica on n1 and some on n3, after the loss of all other stores.
-fn of_two(first: Vec<SurveyedReplica>, third: Vec<SurveyedReplica>) -> Vec<(u64, RangeOutcome)> {
+fn of_two(first: Vec<SurveyedReplica>, third: Vec<SurveyedReplica>) -> Vec<(u64, RangeRecovery)> {
     let surveys = [survey(1, first), survey(3, third)];
     outcomes(&plan(&surveys, &names("n2,n4,n5")).unwrap())
 }
@@ -230,7 +230,7 @@ fn a_survivor_with_stale_members_makes_no_majority() {
     let other = range(2, ALL, 1, &[1, 3, 4]);
     assert_eq!(
         with_stale(replica(&other, 1, 5, 20)),
-        [(2, RangeOutcome::Healthy)]
+        [(2, RangeRecovery::Healthy)]
     );
 }
 
@@ -241,11 +241,11 @@ fn a_store_that_has_missed_a_split_counts_if_the_parent_is_served() {
     let right = replica(&range(3, ("m", ""), 2, &[1, 2, 3]), 1, 6, 8);
     assert_eq!(
         of_two(vec![left.clone(), right.clone()], vec![whole.clone()]),
-        [(2, RangeOutcome::Healthy), (3, RangeOutcome::Healthy)]
+        [(2, RangeRecovery::Healthy), (3, RangeRecovery::Healthy)]
     );
     assert_eq!(
         of_two(vec![right], vec![whole.clone()]),
-        [(2, RangeOutcome::Refused), (3, recovered(1, &[]))]
+        [(2, RangeRecovery::Refused), (3, recovered(1, &[]))]
     );
     // The stale bounds don't hide that the right half is gone.
     let surveys = [survey(1, vec![left]), survey(3, vec![whole])];
@@ -277,7 +277,7 @@ fn a_range_that_was_merged_away_is_not_reported_as_lost() {
     let right = replica(&range(3, ("m", ""), 2, &[1, 2, 3]), 3, 5, 9);
     assert_eq!(
         of_two(vec![merged], vec![left, right]),
-        [(2, recovered(1, &[3])), (3, RangeOutcome::Healthy)]
+        [(2, recovered(1, &[3])), (3, RangeRecovery::Healthy)]
     );
 }
 

@@ -1,9 +1,9 @@
 //! Responses on their way back to the store that sent the requests.
 
-use super::frame::{FrameBuffers, MessageQueue, MESSAGE_BYTES_MAX};
+use super::frame::{EncodedMessages, OutgoingFrame, MESSAGE_BYTES_MAX};
 use super::link_writer::{FrameSender, FrameSource};
 use bytes::Bytes;
-use rangekv_proto::frame::put_response;
+use rangekv_proto::request_codec::put_response;
 use rangekv_proto::{ReplySink, RequestError, Response};
 use std::collections::VecDeque;
 
@@ -19,9 +19,9 @@ pub type ResponseSender = FrameSender<ReplyQueue>;
 #[derive(Default)]
 pub struct ReplyQueue {
     /// Frames up to the last large reply.
-    closed: VecDeque<FrameBuffers>,
+    closed: VecDeque<OutgoingFrame>,
     /// The responses behind it.
-    open: MessageQueue,
+    open: EncodedMessages,
 }
 
 impl ReplyQueue {
@@ -31,20 +31,20 @@ impl ReplyQueue {
                 while let Some(frame) = self.close_frame() {
                     self.closed.push_back(frame);
                 }
-                self.closed.push_back(FrameBuffers::of_reply(token, reply));
+                self.closed.push_back(OutgoingFrame::of_reply(token, reply));
             }
             _ => self.open.push(|out| put_response(out, token, &response)),
         }
     }
 
-    fn close_frame(&mut self) -> Option<FrameBuffers> {
+    fn close_frame(&mut self) -> Option<OutgoingFrame> {
         (!self.open.is_empty())
-            .then(|| FrameBuffers::new(Vec::new(), Bytes::new(), self.open.take().0))
+            .then(|| OutgoingFrame::new(Vec::new(), Bytes::new(), self.open.take().0))
     }
 }
 
 impl FrameSource for ReplyQueue {
-    fn take(&mut self) -> Option<FrameBuffers> {
+    fn take(&mut self) -> Option<OutgoingFrame> {
         self.closed.pop_front().or_else(|| self.close_frame())
     }
 }
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
     use crate::frame::FRAME_BYTES;
     use crate::tests::{opened, FarEnd};
-    use rangekv_proto::frame::get_response;
+    use rangekv_proto::request_codec::get_response;
     use std::sync::Arc;
 
     fn open(replies: &Arc<ResponseSender>) -> FarEnd {

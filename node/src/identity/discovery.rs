@@ -13,7 +13,7 @@ use super::membership::Membership;
 use crate::identity::InitialMember;
 use crate::rpc::Peer;
 use crate::world::World;
-use rangekv_pd::bootstrap::Bootstrap;
+use rangekv_pd::bootstrap::InitialLayout;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// The answer to `/identity`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PeerIntroduction {
+pub struct PeerIdentityReply {
     /// Of the node.
     pub name: String,
     /// `store` or `placement node`.
@@ -41,12 +41,12 @@ pub struct PeerIntroduction {
     pub members: Vec<String>,
 }
 
-impl PeerIntroduction {
+impl PeerIdentityReply {
     /// Of the store of `membership`.
     pub fn of(membership: &Membership) -> Self {
         let identity = membership.identity();
         let names = membership.book.all().into_values().map(|it| it.name);
-        PeerIntroduction {
+        PeerIdentityReply {
             name: membership.name(),
             role: membership.role.name().into(),
             grpc_address: membership.addresses().grpc.clone(),
@@ -89,9 +89,9 @@ pub async fn meet(
         let known = answers.iter().flatten();
         met.extend(known.filter_map(|a| u64::from_str_radix(&a.incarnation, 16).ok()));
         *membership.met.lock() = met;
-        match next(&PeerIntroduction::of(membership), answers)? {
+        match next(&PeerIdentityReply::of(membership), answers)? {
             DiscoveryDecision::Found(members) => {
-                return Ok(found(world, membership, &members, Bootstrap::plan_placement).await?)
+                return Ok(found(world, membership, &members, InitialLayout::plan_placement).await?)
             }
             DiscoveryDecision::Join(addresses) => {
                 return join::join(world, membership, &addresses, None).await;
@@ -111,8 +111,8 @@ pub async fn meet(
 
 /// What to do about the `answers` of all peers. The error is final.
 fn next(
-    me: &PeerIntroduction,
-    answers: Vec<Result<PeerIntroduction, String>>,
+    me: &PeerIdentityReply,
+    answers: Vec<Result<PeerIdentityReply, String>>,
 ) -> anyhow::Result<DiscoveryDecision> {
     let other_role = answers.iter().flatten().find(|a| a.role != me.role);
     if let Some(peer) = other_role {
@@ -149,7 +149,7 @@ fn next(
     }
     all.sort_by_cached_key(|a| (a.name.parse::<u64>().unwrap_or(u64::MAX), a.name.clone()));
     let wanted: BTreeSet<&String> = all.iter().map(|a| &a.incarnation).collect();
-    let has_met_all = |a: &PeerIntroduction| a.met.iter().eq(wanted.iter().copied());
+    let has_met_all = |a: &PeerIdentityReply| a.met.iter().eq(wanted.iter().copied());
     if let Some(other) = all.iter().find(|a| !has_met_all(a)) {
         return Ok(DiscoveryDecision::Wait(format!(
             "{} has met {} of the {} placement nodes; each must name all others in its --peers",
@@ -174,7 +174,7 @@ fn next(
     })
 }
 
-fn member(node: PeerIntroduction) -> InitialMember {
+fn member(node: PeerIdentityReply) -> InitialMember {
     InitialMember {
         name: node.name,
         address: node.grpc_address,
@@ -191,8 +191,8 @@ mod tests {
     use rangekv_pd::state::StoreRole;
 
     /// Node `name` of an empty directory that has met `met`.
-    fn node(name: &str, met: &[&str]) -> PeerIntroduction {
-        PeerIntroduction {
+    fn node(name: &str, met: &[&str]) -> PeerIdentityReply {
+        PeerIdentityReply {
             name: name.into(),
             role: StoreRole::Placement.name().into(),
             grpc_address: format!("pd{name}:50051"),
@@ -259,7 +259,7 @@ mod tests {
             matches!(&two, DiscoveryDecision::Wait(why) if why.contains("store remove 2")),
             "{two:?}"
         );
-        let store = PeerIntroduction {
+        let store = PeerIdentityReply {
             role: StoreRole::Store.name().into(),
             ..one
         };
@@ -267,7 +267,7 @@ mod tests {
         assert!(error.to_string().contains("--join pd1:50051"), "{error}");
         let error = next(
             &node("1", &["1", "x"]),
-            vec![Ok(PeerIntroduction {
+            vec![Ok(PeerIdentityReply {
                 incarnation: "ix".into(),
                 ..node("1", &["1", "x"])
             })],

@@ -4,8 +4,8 @@ use crate::admin::ClusterAdmin;
 use crate::tables::catalog::FRESH;
 use crate::tables::DynamoBackend;
 use rangekv_model_dynamo::command::DynamoCommand;
+use rangekv_model_dynamo::idempotency::WINDOW_MS;
 use rangekv_model_dynamo::keys;
-use rangekv_model_dynamo::token::WINDOW_MS;
 use rangekv_proto::backup::{order, Restore, SetRestore, TableTransfer};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::backend::Backend;
@@ -32,7 +32,7 @@ const GC_AFTER: Duration = Duration::from_secs(60);
 const GC_MAX: u32 = 2_000;
 
 /// A background job that needs only the cluster, so that its owner runs it. A number is the id of an index.
-pub enum MaintenanceJob {
+pub enum TableMaintenanceJob {
     Publish(TableRecord),
     Fill(TableRecord, u32),
     DropIndex(TableRecord, u32),
@@ -49,7 +49,7 @@ pub enum MaintenanceJob {
     Abandon(TableRecord),
 }
 
-impl MaintenanceJob {
+impl TableMaintenanceJob {
     /// The least time until the first attempt, and from the start of one attempt to the next.
     pub(super) fn delay(&self) -> Duration {
         match self {
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn expiry_rests_unless_it_has_much_to_do() {
-        let expiry = MaintenanceJob::Expire(TableRecord::default());
+        let expiry = TableMaintenanceJob::Expire(TableRecord::default());
         let rest = |seconds, removed| expiry.rest(Duration::from_secs(seconds), removed).as_secs();
         assert_eq!(
             [rest(20, 0), rest(20, 100), rest(20, 50_000), rest(9_000, 0)],

@@ -3,19 +3,19 @@
 use crate::responses::ResponseQueue;
 use crate::Node;
 use parking_lot::Mutex;
-use rangekv_proto::{OrphanedAttempt, ReplySink};
+use rangekv_proto::{OrphanedTxnAttempt, ReplySink};
 use std::sync::Arc;
 
 /// The orphaned transactions and the responses that wait for the recovery task.
 #[derive(Default)]
 pub struct RecoveryQueue {
-    orphans: Mutex<Vec<OrphanedAttempt>>,
+    orphans: Mutex<Vec<OrphanedTxnAttempt>>,
     pub(crate) responses: Arc<ResponseQueue>,
 }
 
 impl RecoveryQueue {
     /// A leader on this store wants a transaction to be ended. Never blocks.
-    pub fn push(&self, orphan: OrphanedAttempt) {
+    pub fn push(&self, orphan: OrphanedTxnAttempt) {
         self.orphans.lock().push(orphan);
         self.responses.nudge();
     }

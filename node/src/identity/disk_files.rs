@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// book would also make it a majority by itself.
 const KEPT_TWICE: &str = "STORES";
 
-struct DataDirectory {
+struct DiskDataDirFiles {
     path: PathBuf,
     /// Released by the system when the process ends, however it ends. `None` = the directory is only read.
     _lock: Option<File>,
@@ -24,7 +24,7 @@ struct DataDirectory {
 impl DataDir {
     /// Fails if this program can't read the IDENTITY of `path`, or does not support its cluster version. Writes nothing.
     pub fn check_version(path: &Path) -> Result<(), DataDirError> {
-        let directory = DataDirectory {
+        let directory = DiskDataDirFiles {
             path: path.to_path_buf(),
             _lock: None,
         };
@@ -54,7 +54,7 @@ impl DataDir {
                 }
             }
         }
-        let directory = DataDirectory {
+        let directory = DiskDataDirFiles {
             path: path.to_path_buf(),
             _lock: Some(lock),
         };
@@ -62,7 +62,7 @@ impl DataDir {
     }
 }
 
-impl DataDirFiles for DataDirectory {
+impl DataDirFiles for DiskDataDirFiles {
     fn path(&self) -> &Path {
         &self.path
     }

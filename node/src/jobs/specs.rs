@@ -1,7 +1,7 @@
 //! Derives the jobs from the records of range 1 (jobs-follow-records).
 
 use super::external::ExternalJob;
-use super::maintenance::MaintenanceJob;
+use super::table_jobs::TableMaintenanceJob;
 use crate::admin::wire::JobProgress;
 use crate::admin::CALL_TIME_MAX;
 use crate::backups;
@@ -39,7 +39,7 @@ pub struct JobSpec {
 
 /// The kind of a job, which decides how it is carried out.
 pub enum JobKind {
-    Maintenance(MaintenanceJob),
+    Maintenance(TableMaintenanceJob),
     External(ExternalJob),
     /// By a process of `rangekv restore` or `rangekv import`. `abort` is the command that gives it up.
     Command {
@@ -65,7 +65,7 @@ pub async fn all(ranges: &DynamoBackend) -> Result<Vec<JobSpec>, RouterError> {
     for table in &reply.tables {
         if is_abandoned(table, &backups, &transfers) {
             let what = format!("removing the table {}, which nothing can load", table.name);
-            let work = JobKind::Maintenance(MaintenanceJob::Abandon(table.clone()));
+            let work = JobKind::Maintenance(TableMaintenanceJob::Abandon(table.clone()));
             jobs.add("abandon", table.id, what, work);
         } else {
             jobs.of_table(ranges, table, &backups);
@@ -82,7 +82,7 @@ pub async fn all(ranges: &DynamoBackend) -> Result<Vec<JobSpec>, RouterError> {
     }
     let what = "forgetting the tokens of old transactions".into();
     // The job's id must stay as 0.2.0 shows it.
-    let work = JobKind::Maintenance(MaintenanceJob::TokenGc);
+    let work = JobKind::Maintenance(TableMaintenanceJob::TokenGc);
     jobs.add("sweep", "tokens", what, work);
     Ok(jobs.0)
 }
@@ -120,39 +120,44 @@ impl JobList {
 
     fn of_table(&mut self, ranges: &DynamoBackend, table: &TableRecord, backups: &[TableBackup]) {
         let name = &table.name;
-        let mut add = |kind, doing: &str, maintenance: fn(TableRecord) -> MaintenanceJob| {
+        let mut add = |kind, doing: &str, maintenance: fn(TableRecord) -> TableMaintenanceJob| {
             let work = JobKind::Maintenance(maintenance(table.clone()));
             self.add(kind, table.id, format!("{doing} the table {name}"), work);
         };
         if !table::is_published(table) {
-            add("publish", "publishing the plan of", MaintenanceJob::Publish);
+            add(
+                "publish",
+                "publishing the plan of",
+                TableMaintenanceJob::Publish,
+            );
         }
         if streams::is_due(ranges, table) {
             let doing = "rotating the streams of";
-            add("streams", doing, MaintenanceJob::Streams);
+            add("streams", doing, TableMaintenanceJob::Streams);
         }
         if table.deleting {
             if !table.gone {
-                add("drop-table", "removing", MaintenanceJob::DropTable);
+                add("drop-table", "removing", TableMaintenanceJob::DropTable);
             }
             return;
         }
         if !table.ttl_attribute.is_empty() {
             let doing = "removing expired items of";
-            add("expire", doing, MaintenanceJob::Expire);
+            add("expire", doing, TableMaintenanceJob::Expire);
         }
         // The indexes of a restored table are filled one after the other.
         let mut is_first = true;
         for index in &table.indexes {
             let what = |doing| format!("{doing} the index {} of the table {name}", index.name);
             if let Some(backfill) = &index.backfill {
-                let work = JobKind::Maintenance(MaintenanceJob::Fill(table.clone(), index.id));
+                let work = JobKind::Maintenance(TableMaintenanceJob::Fill(table.clone(), index.id));
                 let job = self.add("backfill", index.id, what("filling"), work);
                 job.progress = Some(JobProgress::new(backfill.items, 0, "items"));
                 job.is_ready = std::mem::take(&mut is_first);
             }
             if index.deleting {
-                let work = JobKind::Maintenance(MaintenanceJob::DropIndex(table.clone(), index.id));
+                let work =
+                    JobKind::Maintenance(TableMaintenanceJob::DropIndex(table.clone(), index.id));
                 self.add("drop-index", index.id, what("removing"), work);
             }
         }
@@ -185,7 +190,7 @@ impl JobList {
             let work = JobKind::External(ExternalJob::Export(transfer));
             ("export", "exporting", work)
         } else if transfer.failure_code == CANCELLED {
-            let work = JobKind::Maintenance(MaintenanceJob::EndImport(transfer));
+            let work = JobKind::Maintenance(TableMaintenanceJob::EndImport(transfer));
             ("end-import", "cancelling the import of", work)
         } else {
             let work = JobKind::External(ExternalJob::Import(transfer));
@@ -209,7 +214,7 @@ impl JobList {
         if table.is_none() && !scope.tables.is_empty() {
             let is_ready = is_left_over(&restore, tables, now_ms);
             let what = format!("cleaning up after loading {}", restore.what);
-            let work = JobKind::Maintenance(MaintenanceJob::EndRestore(name, restore));
+            let work = JobKind::Maintenance(TableMaintenanceJob::EndRestore(name, restore));
             self.add("end-restore", id, what, work).is_ready = is_ready;
             return;
         }

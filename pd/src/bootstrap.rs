@@ -15,7 +15,7 @@
 //! - The preferred leader of a range is its first replica. So a store that only receives
 //!   descriptors knows it too.
 
-use crate::config::ReplicationFactor;
+use crate::config::ReplicationMode;
 use crate::keys;
 use bytes::Bytes;
 use rangekv_model::slots;
@@ -50,7 +50,7 @@ pub struct InitialMember {
 
 /// The initial layout of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Bootstrap {
+pub struct InitialLayout {
     /// Members in the given order. Their store ids are 1, 2, …
     pub stores: Vec<(StoreId, InitialMember)>,
     /// All ranges, in key order and in the order of their ids.
@@ -74,13 +74,13 @@ pub enum BootstrapError {
     RangeCount(usize),
 }
 
-impl Bootstrap {
+impl InitialLayout {
     /// Distributes range 1 and `data_ranges` data ranges over `members`.
     pub fn plan(
         members: &[InitialMember],
         data_ranges: usize,
-        factor: ReplicationFactor,
-    ) -> Result<Bootstrap, BootstrapError> {
+        factor: ReplicationMode,
+    ) -> Result<InitialLayout, BootstrapError> {
         if !(1..=DATA_RANGES_MAX).contains(&data_ranges) {
             return Err(BootstrapError::RangeCount(data_ranges));
         }
@@ -89,15 +89,15 @@ impl Bootstrap {
 
     /// Distributes range 1 over placement nodes. The data ranges are created when the first store
     /// joins (data_bootstrap.rs).
-    pub fn plan_placement(members: &[InitialMember]) -> Result<Bootstrap, BootstrapError> {
-        Self::lay_out(members, 0, ReplicationFactor::Auto)
+    pub fn plan_placement(members: &[InitialMember]) -> Result<InitialLayout, BootstrapError> {
+        Self::lay_out(members, 0, ReplicationMode::Auto)
     }
 
     fn lay_out(
         members: &[InitialMember],
         data_ranges: usize,
-        factor: ReplicationFactor,
-    ) -> Result<Bootstrap, BootstrapError> {
+        factor: ReplicationMode,
+    ) -> Result<InitialLayout, BootstrapError> {
         check_members(members)?;
         let stores: Vec<StoreId> = (1..=members.len() as u64).map(StoreId).collect();
         let factor = factor.replicas(stores.len());
@@ -108,7 +108,7 @@ impl Bootstrap {
             new_range(id, (start, end), on, first_replica)
         };
 
-        let placement = &stores[..ReplicationFactor::Auto.replicas(stores.len())];
+        let placement = &stores[..ReplicationMode::Auto.replicas(stores.len())];
         let data_start = Bytes::from_static(keys::PLACEMENT_END);
         let first = describe(PLACEMENT_RANGE, Bytes::new(), data_start.clone(), placement);
         let mut ranges = vec![first];
@@ -137,7 +137,7 @@ impl Bootstrap {
             next_replica <= FIRST_ALLOCATED_ID,
             "replica ids up to {next_replica}"
         );
-        Ok(Bootstrap {
+        Ok(InitialLayout {
             stores: stores.into_iter().zip(members.iter().cloned()).collect(),
             ranges,
         })
@@ -257,8 +257,8 @@ mod tests {
         (1..=n).map(member).collect()
     }
 
-    fn plan(n: usize, ranges: usize) -> Bootstrap {
-        Bootstrap::plan(&members(n), ranges, ReplicationFactor::Auto).unwrap()
+    fn plan(n: usize, ranges: usize) -> InitialLayout {
+        InitialLayout::plan(&members(n), ranges, ReplicationMode::Auto).unwrap()
     }
 
     /// Difference between the largest and the smallest number of times that a store is named.
@@ -274,7 +274,7 @@ mod tests {
         assert_eq!(plan.ranges.len(), data_ranges + 1);
         assert_eq!(plan.ranges[0].start, "");
         assert_eq!(plan.ranges[0].end, keys::PLACEMENT_END);
-        let placement = ReplicationFactor::Auto.replicas(n);
+        let placement = ReplicationMode::Auto.replicas(n);
         assert_eq!(plan.ranges[0].replicas.len(), placement);
         assert_eq!(plan.ranges.last().unwrap().end, "");
         let factor = [1, 1, 3, 3, 5].get(n - 1).copied().unwrap_or(5);
@@ -349,11 +349,11 @@ mod tests {
     #[test]
     fn placement_nodes_hold_range_1_alone() {
         for n in 1..=7 {
-            let plan = Bootstrap::plan_placement(&members(n)).unwrap();
+            let plan = InitialLayout::plan_placement(&members(n)).unwrap();
             assert_eq!(plan.ranges.len(), 1);
             assert_eq!(plan.ranges[0].id, PLACEMENT_RANGE);
             assert_eq!(plan.ranges[0].end, keys::PLACEMENT_END);
-            let voters = ReplicationFactor::Auto.replicas(n);
+            let voters = ReplicationMode::Auto.replicas(n);
             assert_eq!(plan.ranges[0].replicas.len(), voters);
         }
     }
@@ -399,7 +399,7 @@ mod tests {
     #[test]
     fn refusals_quote_the_entry() {
         let refused = |m: &[InitialMember], ranges| {
-            Bootstrap::plan(m, ranges, ReplicationFactor::Auto)
+            InitialLayout::plan(m, ranges, ReplicationMode::Auto)
                 .unwrap_err()
                 .to_string()
         };

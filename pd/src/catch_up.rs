@@ -24,10 +24,10 @@ pub struct CatchUpProgress {
 
 /// Follows the stores that lag from one round of the schedulers to the next.
 #[derive(Debug, Default)]
-pub struct CatchUpTracker(BTreeMap<StoreId, Lag>);
+pub struct CatchUpTracker(BTreeMap<StoreId, StoreLag>);
 
 #[derive(Debug)]
-struct Lag {
+struct StoreLag {
     /// The most entries that it has missed, and when it last did.
     most: (u64, u64),
     /// The fewest since then, and when it first did.
@@ -47,7 +47,7 @@ impl CatchUpTracker {
         for (store, voters) in missed {
             let left_entries: u64 = voters.iter().flatten().sum();
             let now = (left_entries, now_ms);
-            let goes_on = |lag: &&Lag| left_entries < lag.most.0 && !voters.contains(&None);
+            let goes_on = |lag: &&StoreLag| left_entries < lag.most.0 && !voters.contains(&None);
             let lag = before.get(&store).filter(goes_on);
             let (most, fewest) = lag.map_or((now, now), |lag| (lag.most, lag.fewest.min(now)));
             let (gained, took_ms) = (most.0 - left_entries, now_ms.saturating_sub(most.1));
@@ -57,7 +57,7 @@ impl CatchUpTracker {
                 left_entries,
                 left_ms: left_ms.filter(|_| has_pace),
             };
-            let lag = Lag {
+            let lag = StoreLag {
                 most,
                 fewest,
                 progress,

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 /// The number of voters that a range should have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum ReplicationFactor {
+pub enum ReplicationMode {
     /// The largest odd number ≤ min(stores, 5).
     #[default]
     Auto,
@@ -14,7 +14,7 @@ pub enum ReplicationFactor {
     Fixed(usize),
 }
 
-impl ReplicationFactor {
+impl ReplicationMode {
     /// `auto` or a number, in canonical form.
     fn of(value: &str) -> Self {
         value.parse().map_or(Self::Auto, Self::Fixed)
@@ -56,7 +56,7 @@ pub struct Config {
     /// Names of the switches that are off.
     pub off: BTreeSet<&'static str>,
     /// `placement-replicas`; `None` = `manual`.
-    pub placement_replicas: Option<ReplicationFactor>,
+    pub placement_replicas: Option<ReplicationMode>,
     pub range_merge_after_ms: u64,
     pub range_split_qps: u64,
     /// `range-split-size`; `u64::MAX` = no limit.
@@ -68,7 +68,7 @@ pub struct Config {
     /// `replica-check-rate`, bytes per second.
     pub replica_check_rate: u64,
     pub replica_moves_max: u64,
-    pub replication_factor: ReplicationFactor,
+    pub replication_factor: ReplicationMode,
     pub slow_store_well_after_ms: u64,
     /// `stop-lease-time`.
     pub stop_lease_ms: u64,
@@ -86,7 +86,7 @@ impl Config {
         let never_merges =
             stored("range-merge-size") == Some("0") && stored(RANGE_MERGE.name).is_none();
         let values = SettingValues::default().with(pairs);
-        let number = |setting: &Setting| values.number(setting) as u64;
+        let number = |setting: &SettingSpec| values.number(setting) as u64;
         Config {
             election_timeout_ms: number(&ELECTION_TIMEOUT),
             leader_zone: values.text(&LEADER_ZONE).into(),
@@ -95,7 +95,7 @@ impl Config {
             leader_transfer_cooldown_ms: number(&LEADER_TRANSFER_COOLDOWN),
             leader_transfers_max: number(&LEADER_TRANSFERS_MAX),
             max_store_down_ms: number(&MAX_STORE_DOWN_TIME),
-            off: SettingScope::Placement
+            off: SettingArea::Placement
                 .settings()
                 .filter(|s| s.is_switch() && values.text(s) == "off")
                 .map(|s| s.name)
@@ -103,7 +103,7 @@ impl Config {
                 .collect(),
             placement_replicas: match values.text(&PLACEMENT_REPLICAS) {
                 "manual" => None,
-                factor => Some(ReplicationFactor::of(factor)),
+                factor => Some(ReplicationMode::of(factor)),
             },
             range_merge_after_ms: number(&RANGE_MERGE_AFTER),
             range_split_qps: number(&RANGE_SPLIT_QPS),
@@ -116,7 +116,7 @@ impl Config {
             replica_check_interval_ms: number(&REPLICA_CHECK_INTERVAL),
             replica_check_rate: number(&REPLICA_CHECK_RATE),
             replica_moves_max: number(&REPLICA_MOVES_MAX),
-            replication_factor: ReplicationFactor::of(values.text(&REPLICATION_FACTOR)),
+            replication_factor: ReplicationMode::of(values.text(&REPLICATION_FACTOR)),
             slow_store_well_after_ms: number(&SLOW_STORE_WELL_AFTER),
             stop_lease_ms: number(&STOP_LEASE_TIME),
             store_silent_after_ms: number(&STORE_SILENT_AFTER),
@@ -144,10 +144,10 @@ impl Default for Config {
 /// Converts `typed`, a value of setting `name`, to canonical form. The error says why it is
 /// invalid.
 pub fn check(name: &str, typed: &str) -> Result<String, String> {
-    match SettingScope::Placement.find(name) {
+    match SettingArea::Placement.find(name) {
         Some(setting) => setting.check(typed.as_bytes()),
         None => {
-            let known: Vec<&str> = SettingScope::Placement.settings().map(|s| s.name).collect();
+            let known: Vec<&str> = SettingArea::Placement.settings().map(|s| s.name).collect();
             Err(format!(
                 "unknown configuration name \"{name}\"; known names: {}",
                 known.join(", ")
@@ -163,12 +163,10 @@ mod tests {
 
     #[test]
     fn auto_is_the_largest_odd_number_up_to_five() {
-        let auto: Vec<_> = (0..8)
-            .map(|n| ReplicationFactor::Auto.replicas(n))
-            .collect();
+        let auto: Vec<_> = (0..8).map(|n| ReplicationMode::Auto.replicas(n)).collect();
         assert_eq!(auto, [1, 1, 1, 3, 3, 5, 5, 5]);
         let three: Vec<_> = (0..8)
-            .map(|n| ReplicationFactor::Fixed(3).replicas(n))
+            .map(|n| ReplicationMode::Fixed(3).replicas(n))
             .collect();
         assert_eq!(three, [1, 1, 1, 3, 3, 3, 3, 3]);
     }
@@ -204,10 +202,7 @@ mod tests {
     fn what_is_not_understood_has_its_default() {
         let (name, value) = ("replication-factor".to_owned(), "seven".to_owned());
         assert_eq!(Config::from_pairs([(&name, &value)]), Config::default());
-        assert_eq!(
-            Config::default().replication_factor,
-            ReplicationFactor::Auto
-        );
+        assert_eq!(Config::default().replication_factor, ReplicationMode::Auto);
         let retired = "range-merge-size".to_owned();
         assert_eq!(Config::from_pairs([(&retired, &value)]), Config::default());
         let [zero, merge, on] = ["0", "range-merge", "on"].map(String::from);
@@ -215,7 +210,7 @@ mod tests {
         assert!(Config::from_pairs([(&retired, &zero), (&merge, &on)]).is_on(&merge));
         let three = "3".to_owned();
         let config = Config::from_pairs([(&name, &three)]);
-        assert_eq!(config.replication_factor, ReplicationFactor::Fixed(3));
+        assert_eq!(config.replication_factor, ReplicationMode::Fixed(3));
     }
 
     proptest! {

@@ -7,7 +7,7 @@
 //! 01 04                   internal::DataFounding, protobuf; see data_bootstrap.rs
 //! 01 05                   the cluster's version, u64 big-endian; see version.rs
 //! 01 06                   internal::MetadataSet, protobuf; see metadata.rs
-//! 01 07                   internal::LayoutHints, protobuf; see hints.rs
+//! 01 07                   internal::LayoutHints, protobuf; see boundary_hints.rs
 //! 01 08                   internal::StopLeases, protobuf; see stop_leases.rs
 //! 01 10 <store, u64 BE>   internal::StoreRecord, protobuf
 //! 01 20 <name, UTF-8>     configuration value, UTF-8, in canonical form (see config.rs)

@@ -17,41 +17,41 @@
 //! 2. Call [`DriverLeaderState::heartbeat`] with the monotonic time in ms, and send back the result.
 //! 3. Send [`DriverLeaderState::version_to_raise`] to range 1.
 //!
-//! At the other end, [`HeartbeatState::reply`](crate::client::HeartbeatState::reply) returns the
+//! At the other end, [`HeartbeatClient::reply`](crate::heartbeat::HeartbeatClient::reply) returns the
 //! orders. For each order:
-//! 1. Send [`StepOrder::ids_needed`] to range 1.
-//! 2. Send [`StepOrder::request`] to this store's own replica.
-//! 3. Pass the outcome to [`HeartbeatState::outcome`](crate::client::HeartbeatState::outcome).
+//! 1. Send [`StepCommand::ids_needed`] to range 1.
+//! 2. Send [`StepCommand::request`] to this store's own replica.
+//! 3. Pass the outcome to [`HeartbeatClient::outcome`](crate::heartbeat::HeartbeatClient::outcome).
 //!
 //! The leader has no thread and no timer.
 
 mod can_stop;
 mod disks;
-mod manual;
+mod manual_operators;
 mod status;
 
-pub use can_stop::StopCheck;
+pub use can_stop::StoreStopVerdict;
 pub use disks::{BALANCE_SPARE_BYTES, DISK_FREE_BYTES_MIN, LOW_BYTES as DISK_LOW_BYTES};
-pub use manual::STOPPED_BY_HAND;
+pub use manual_operators::STOPPED_BY_HAND;
 pub use status::{DrainProgress, SchedulerStatus};
 
+use crate::boundary_hints;
 use crate::catch_up::{CatchUpProgress, CatchUpTracker};
 use crate::config::Config;
-use crate::hints;
-use crate::moves::{MoveProgress, MoveTracker};
+use crate::move_progress::{MoveProgress, MoveTracker};
 use crate::operator::{
-    Operator, OperatorGoal, OperatorId, OperatorState, Proposal, Scheduler, StepOrder,
+    Operator, OperatorGoal, OperatorId, OperatorProposal, OperatorState, SchedulerKind, StepCommand,
 };
-use crate::operators::{BackOff, Operators};
+use crate::operator_table::{BackoffScope, OperatorTable};
 use crate::routes::ReportedRoutes;
 use crate::schedule::split_ranges::{is_loaded, BURDEN_QPS_MIN, BUSY_PERCENT, DIVIDED_PERCENT_MAX};
 use crate::schedule::{self, SkipReason};
 use crate::sentinel_master::SentinelMasters;
-use crate::slow_store::SlowStores;
+use crate::slow_store::SlowStoreDetector;
 use crate::split_undo::HarmfulSplitDetector;
 use crate::state::{check_incarnation, StoreRole, StoreState};
 use crate::version;
-use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
+use crate::view::{ClusterView, FreeSpaceLevel, RangeView, StoreView};
 use bytes::Bytes;
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, PlacementState, RangeReport, ReplicaReport, Slowness, StoreRecord,
@@ -88,7 +88,7 @@ pub struct StoreStatus {
     /// The last heartbeat.
     pub report: Heartbeat,
     /// Whether its disk has enough free space. That depends on the earlier reports, too.
-    pub disk: DiskSpace,
+    pub disk: FreeSpaceLevel,
     /// Since when each heartbeat has said that the store is busy.
     pub busy_since_ms: Option<u64>,
 }
@@ -147,14 +147,14 @@ pub struct DriverLeaderState {
     /// changes, even after a silence. So one heartbeat is then enough to count it as heard again.
     complete: BTreeSet<StoreId>,
     ranges: BTreeMap<RangeId, RangeStatus>,
-    slow: SlowStores,
+    slow: SlowStoreDetector,
     undo: HarmfulSplitDetector,
     sentinel_masters: SentinelMasters,
     /// Some store has said that clients use the nodes as sentinels.
     has_sentinel_clients: bool,
     /// The last round, if it found the cluster idle and no range has been reported since: its time, stores and settings.
     idle: Option<(u64, Vec<StoreView>, Config)>,
-    operators: Operators,
+    operators: OperatorTable,
     /// Until when the schedulers leave a range as a person arranged it.
     held: BTreeMap<RangeId, u64>,
     /// Two ranges that a person wants to merge, and until when this is tried.
@@ -163,7 +163,7 @@ pub struct DriverLeaderState {
     drains: BTreeMap<StoreId, u64>,
     moves: MoveTracker,
     catching_up: CatchUpTracker,
-    rounds: BTreeMap<Scheduler, SchedulerStatus>,
+    rounds: BTreeMap<SchedulerKind, SchedulerStatus>,
     reasons: Vec<SkipReason>,
     round_ms: Option<u64>,
 }
@@ -220,7 +220,7 @@ impl DriverLeaderState {
                 term,
                 began_ms: now_ms,
                 // Operator ids of different terms must differ.
-                operators: Operators::above(term << 32),
+                operators: OperatorTable::above(term << 32),
                 ..DriverLeaderState::default()
             };
         }
@@ -278,7 +278,7 @@ impl DriverLeaderState {
     }
 
     /// Operators that ended in this term, newest last. At most
-    /// [`HISTORY_MAX`](crate::operators::HISTORY_MAX) are kept.
+    /// [`HISTORY_MAX`](crate::operator_table::HISTORY_MAX) are kept.
     pub fn history(&self) -> impl Iterator<Item = &Operator> {
         self.operators.history()
     }
@@ -358,7 +358,7 @@ impl DriverLeaderState {
             is_partial: !self.knows_all_ranges(state),
         };
         self.undo.inform(now_ms, &mut view.ranges);
-        hints::inform(state.hints.as_ref(), &mut view);
+        boundary_hints::inform(state.hints.as_ref(), &mut view);
         // A range that is about to be absorbed is as busy as the range that absorbs it.
         for operator in self.operators.running() {
             if let OperatorGoal::Merge(right, _) = operator.goal {
@@ -398,7 +398,7 @@ impl DriverLeaderState {
                 draining: StoreState::of(s) == StoreState::Draining,
                 successor: s.successor.clone(),
                 spare_bytes: status.map_or(u64::MAX, StoreStatus::spare_bytes),
-                disk: status.map_or(DiskSpace::Enough, |s| s.disk),
+                disk: status.map_or(FreeSpaceLevel::Enough, |s| s.disk),
                 is_busy: status.is_some_and(|s| s.report.busy_percent >= BUSY_PERCENT),
                 busy_ms: status
                     .and_then(|s| s.busy_since_ms)
@@ -465,9 +465,9 @@ impl DriverLeaderState {
             goal: operator.map(|o| o.goal.clone()),
             goal_of: operator.map(|o| o.scheduler),
             cooling: moved.is_some(),
-            led_by_hand: moved.is_some_and(|(_, by)| by == Scheduler::Manual),
-            backing_off: self.operators.back_off(now_ms, id) == Some(BackOff::All),
-            is_unsplittable: self.operators.back_off(now_ms, id) == Some(BackOff::Splits),
+            led_by_hand: moved.is_some_and(|(_, by)| by == SchedulerKind::Manual),
+            backing_off: self.operators.back_off(now_ms, id) == Some(BackoffScope::All),
+            is_unsplittable: self.operators.back_off(now_ms, id) == Some(BackoffScope::Splits),
             held: self.held.get(&id).is_some_and(|until| now_ms < *until)
                 || self.awaits_neighbour(id),
             reshaped: !is_measured(since(status.reshaped_ms), config),
@@ -622,7 +622,7 @@ impl DriverLeaderState {
         if !self.is_ready(state) {
             self.idle = None;
             self.reasons = vec![SkipReason {
-                scheduler: Scheduler::Manual,
+                scheduler: SchedulerKind::Manual,
                 range: None,
                 text: self.not_ready(state),
             }];
@@ -713,7 +713,7 @@ impl DriverLeaderState {
     fn keep_leaders_from_slow(&mut self, now_ms: u64) {
         let goes_there = |o: &&Operator| match o.goal {
             OperatorGoal::Lead(to) => {
-                o.scheduler != Scheduler::Manual && self.slow.of(to).is_some()
+                o.scheduler != SchedulerKind::Manual && self.slow.of(to).is_some()
             }
             _ => false,
         };
@@ -725,7 +725,7 @@ impl DriverLeaderState {
         }
     }
 
-    fn begin(&mut self, now_ms: u64, proposal: Proposal) -> OperatorId {
+    fn begin(&mut self, now_ms: u64, proposal: OperatorProposal) -> OperatorId {
         let route = self.routes.get(proposal.range);
         let epoch = route.expect("a range of the view").range.epoch;
         self.idle = None;
@@ -772,7 +772,7 @@ impl DriverLeaderState {
         store: StoreId,
         state: &PlacementState,
         config: &Config,
-    ) -> Vec<StepOrder> {
+    ) -> Vec<StepCommand> {
         let routes = self.operators().filter_map(|o| self.routes.get(o.range));
         let ranges: Vec<RangeView> = routes
             .filter(|route| route.leader.is_some_and(|l| l.store == store))

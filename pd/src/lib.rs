@@ -4,15 +4,15 @@
 //! clocks and threads. In reading order:
 //! - [`bootstrap`]: the first range descriptors of a new cluster.
 //! - [`state`]: the state that is replicated in range 1. [`keys`] has its key layout, [`config`]
-//!   its settings, [`hints`] what it remembers about the bounds of ranges.
+//!   its settings, [`boundary_hints`] what it remembers about the bounds of ranges.
 //! - [`version`]: the cluster version, which all stores support.
 //! - [`leader`]: the soft state on the store that leads range 1. It receives heartbeats and sends
 //!   out [`routes`] and operators.
 //! - [`view`]: the cluster at one instant. [`schedule`]: what should change in it, and why nothing
 //!   more.
-//! - [`operator`]: the changes under way. [`plan`]: the next step of a change. [`operators`]: all
+//! - [`operator`]: the changes under way. [`plan`]: the next step of a change. [`operator_table`]: all
 //!   operators of a term.
-//! - [`client`]: the other end of the heartbeat, on every store. [`store_latency`]: how quick the store is, by its own measure.
+//! - [`heartbeat`]: the other end of the heartbeat, on every store. [`store_latency`]: how quick the store is, by its own measure.
 //!   [`slow_store`]: which store is much slower than the others. [`split_undo`]: which splits have slowed the load down.
 //!   [`affinity`]: which ranges one store should lead.
 //!
@@ -21,15 +21,15 @@
 
 pub mod affinity;
 pub mod bootstrap;
+pub mod boundary_hints;
 pub mod catch_up;
-pub mod client;
 pub mod config;
-pub mod hints;
+pub mod heartbeat;
 pub mod keys;
 pub mod leader;
-pub mod moves;
+pub mod move_progress;
 pub mod operator;
-pub mod operators;
+pub mod operator_table;
 pub mod plan;
 pub mod routes;
 pub mod schedule;

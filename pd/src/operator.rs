@@ -77,7 +77,7 @@ pub enum MemberChange {
 
 /// A step on its way to the leader of a range.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StepOrder {
+pub struct StepCommand {
     pub operator: OperatorId,
     /// The range whose leader carries out the step.
     pub range: RangeId,
@@ -92,7 +92,7 @@ pub struct StepOrder {
 
 /// The source of an operator. The schedulers are in order of urgency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
-pub enum Scheduler {
+pub enum SchedulerKind {
     /// A person.
     Manual,
     /// Leaves joint configurations that nobody else leaves.
@@ -129,9 +129,9 @@ pub enum Scheduler {
     BalanceReplicas,
 }
 
-impl Scheduler {
+impl SchedulerKind {
     /// Every scheduler, in order of urgency.
-    pub const ALL: [Scheduler; 16] = [
+    pub const ALL: [SchedulerKind; 16] = [
         Self::FinishJoint,
         Self::RelieveFull,
         Self::ReplaceLost,
@@ -201,10 +201,10 @@ impl Scheduler {
 
 /// A scheduler's request for an operator.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Proposal {
+pub struct OperatorProposal {
     pub range: RangeId,
     pub goal: OperatorGoal,
-    pub scheduler: Scheduler,
+    pub scheduler: SchedulerKind,
     /// Why, for people.
     pub reason: String,
 }
@@ -215,7 +215,7 @@ pub enum ManualOperator {
     /// Changes the members.
     Members {
         range: RangeId,
-        change: ManualChange,
+        change: ManualConfChange,
     },
     /// Transfers leadership to another store.
     TransferLeader {
@@ -253,7 +253,7 @@ impl ManualOperator {
 /// A change of a range's members that a person orders. Stores are named by their ids. It travels as JSON in `rangekv ctl`'s commands.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
-pub enum ManualChange {
+pub enum ManualConfChange {
     /// A replica where there is none.
     Add {
         store: u64,
@@ -289,7 +289,7 @@ pub enum OperatorState {
 
 /// A step that has been ordered.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StepRecord {
+pub struct IssuedStep {
     /// What the range's leader was told to do.
     pub step: PlannedStep,
     /// The range's epoch when the step was ordered.
@@ -312,7 +312,7 @@ pub struct Operator {
     pub id: OperatorId,
     pub range: RangeId,
     pub goal: OperatorGoal,
-    pub scheduler: Scheduler,
+    pub scheduler: SchedulerKind,
     /// The reason, for people.
     pub reason: String,
     /// The range's version when the operator began. A split or merge is done when the version has
@@ -320,7 +320,7 @@ pub struct Operator {
     pub version: u64,
     pub progress: OperatorState,
     /// Steps ordered so far, newest last. At most [`STEPS_KEPT_MAX`] are kept.
-    pub steps: Vec<StepRecord>,
+    pub steps: Vec<IssuedStep>,
     /// When it began, ms of the leader's monotonic clock.
     pub created_ms: u64,
     /// When the operator last made progress.

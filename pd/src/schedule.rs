@@ -17,7 +17,7 @@
 
 pub mod drain_status;
 pub mod fair_share;
-pub mod members;
+pub mod store_chooser;
 
 pub mod add_missing;
 pub mod finish_joint;
@@ -40,7 +40,7 @@ pub mod balance_leaders;
 pub mod balance_replicas;
 pub mod spread_hot_leaders;
 
-use crate::operator::{OperatorGoal, Proposal, Scheduler};
+use crate::operator::{OperatorGoal, OperatorProposal, SchedulerKind};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{RangeId, ReplicaRole, StoreId};
 use std::cmp::Reverse;
@@ -54,7 +54,7 @@ pub const RANGE_REASONS_MAX: usize = 64;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SkipReason {
     /// The scheduler that gives the reason.
-    pub scheduler: Scheduler,
+    pub scheduler: SchedulerKind,
     /// The range that the reason is about; `None` = the whole cluster.
     pub range: Option<RangeId>,
     /// The reason, as text for people.
@@ -65,9 +65,9 @@ pub struct SkipReason {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SchedulerOutput {
     /// The source of the proposals and reasons.
-    pub scheduler: Scheduler,
+    pub scheduler: SchedulerKind,
     /// The operators that the scheduler wants.
-    pub proposals: Vec<Proposal>,
+    pub proposals: Vec<OperatorProposal>,
     /// Why it wants no more.
     pub reasons: Vec<SkipReason>,
 }
@@ -79,7 +79,7 @@ pub fn schedule(view: &ClusterView) -> Vec<SchedulerOutput> {
         range.is_copying = range.may_send_large_snapshot(&view.stores);
     }
     let mut round = Vec::new();
-    for scheduler in Scheduler::ALL {
+    for scheduler in SchedulerKind::ALL {
         let mut output = SchedulerOutput {
             scheduler,
             proposals: Vec::new(),
@@ -90,7 +90,7 @@ pub fn schedule(view: &ClusterView) -> Vec<SchedulerOutput> {
             None => run(&view, &mut output),
         }
         view.assume(&output.proposals);
-        if scheduler == Scheduler::MergeRanges {
+        if scheduler == SchedulerKind::MergeRanges {
             merge_ranges::hold_neighbours(&mut view);
         }
         round.push(output);
@@ -101,29 +101,29 @@ pub fn schedule(view: &ClusterView) -> Vec<SchedulerOutput> {
 fn run(view: &ClusterView, output: &mut SchedulerOutput) {
     match output.scheduler {
         // Requests from people are handled outside of rounds.
-        Scheduler::Manual => {}
-        Scheduler::FinishJoint => finish_joint::schedule(view, output),
-        Scheduler::RelieveFull => relieve_full::schedule(view, output),
-        Scheduler::ReplaceLost => replace_lost::schedule(view, output),
-        Scheduler::AddMissing => add_missing::schedule(view, output),
-        Scheduler::RemoveExtra => remove_extra::schedule(view, output),
-        Scheduler::RelieveSlow => relieve_slow::schedule(view, output),
-        Scheduler::EvictLeaders => evict_leaders::schedule(view, output),
-        Scheduler::DrainReplicas => drain_replicas::schedule(view, output),
-        Scheduler::SpreadZones => spread_zones::schedule(view, output),
-        Scheduler::PreferZone => prefer_zone::schedule(view, output),
-        Scheduler::SplitRanges => split_ranges::schedule(view, output),
-        Scheduler::MergeRanges => merge_ranges::schedule(view, output),
-        Scheduler::ColocateRanges => colocate_ranges::schedule(view, output),
-        Scheduler::BalanceLeaders => balance_leaders::schedule(view, output),
-        Scheduler::BalanceReplicas => balance_replicas::schedule(view, output),
-        Scheduler::SpreadHotLeaders => spread_hot_leaders::schedule(view, output),
+        SchedulerKind::Manual => {}
+        SchedulerKind::FinishJoint => finish_joint::schedule(view, output),
+        SchedulerKind::RelieveFull => relieve_full::schedule(view, output),
+        SchedulerKind::ReplaceLost => replace_lost::schedule(view, output),
+        SchedulerKind::AddMissing => add_missing::schedule(view, output),
+        SchedulerKind::RemoveExtra => remove_extra::schedule(view, output),
+        SchedulerKind::RelieveSlow => relieve_slow::schedule(view, output),
+        SchedulerKind::EvictLeaders => evict_leaders::schedule(view, output),
+        SchedulerKind::DrainReplicas => drain_replicas::schedule(view, output),
+        SchedulerKind::SpreadZones => spread_zones::schedule(view, output),
+        SchedulerKind::PreferZone => prefer_zone::schedule(view, output),
+        SchedulerKind::SplitRanges => split_ranges::schedule(view, output),
+        SchedulerKind::MergeRanges => merge_ranges::schedule(view, output),
+        SchedulerKind::ColocateRanges => colocate_ranges::schedule(view, output),
+        SchedulerKind::BalanceLeaders => balance_leaders::schedule(view, output),
+        SchedulerKind::BalanceReplicas => balance_replicas::schedule(view, output),
+        SchedulerKind::SpreadHotLeaders => spread_hot_leaders::schedule(view, output),
     }
 }
 
 impl SchedulerOutput {
     fn propose(&mut self, range: RangeId, goal: OperatorGoal, reason: String) {
-        self.proposals.push(Proposal {
+        self.proposals.push(OperatorProposal {
             range,
             goal,
             scheduler: self.scheduler,

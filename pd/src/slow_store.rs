@@ -55,7 +55,7 @@ const KINDS: [SlownessKind; 3] = [
 
 /// A detector for a store that is much slower than the others.
 #[derive(Debug, Default)]
-pub struct SlowStores {
+pub struct SlowStoreDetector {
     /// Since when stores have been slow that don't count as slow yet.
     suspects: BTreeMap<StoreId, u64>,
     slow: Option<SlowStore>,
@@ -84,7 +84,7 @@ struct SlownessFinding {
     why: String,
 }
 
-impl SlowStores {
+impl SlowStoreDetector {
     /// What is to be said to `store`, if it is the slow one.
     pub fn of(&self, store: StoreId) -> Option<&Slowness> {
         let slow = self.slow.as_ref().filter(|s| s.store == store);
@@ -118,7 +118,7 @@ impl SlowStores {
         pace: impl Fn(StoreId) -> Option<&'a Pace>,
     ) {
         if !config.is_on("slow-store-relief") {
-            return *self = SlowStores::default();
+            return *self = SlowStoreDetector::default();
         }
         let live = stores.iter().filter(|s| s.live);
         let paces: StoreLatencies<'a> = live.filter_map(|s| Some((s.id, pace(s.id)?))).collect();

@@ -7,8 +7,8 @@
 //!
 //! The last two concern only the ranges that the transactions use. All of this is soft state of one term.
 
-use crate::affinity::{are_many, Affinity, CROSSING_MS, CROSSING_QPS_MIN};
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::affinity::{are_many, RangeAffinity, CROSSING_MS, CROSSING_QPS_MIN};
+use crate::operator::{OperatorGoal, SchedulerKind};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::RangeId;
 
@@ -22,8 +22,8 @@ const LOAD_OVER_MS: u64 = 60_000;
 /// A detector for splits that have reduced throughput and should be merged again.
 #[derive(Debug, Default)]
 pub struct HarmfulSplitDetector {
-    trial: Option<SplitTrial>,
-    affinity: Affinity,
+    trial: Option<MonitoredSplit>,
+    affinity: RangeAffinity,
     /// Since when transactions across ranges have been most of the work.
     crossing_since_ms: Option<u64>,
     /// Until when merges for such transactions are remembered: for `range-merge-after` beyond the last requests on several keys.
@@ -31,7 +31,7 @@ pub struct HarmfulSplitDetector {
 }
 
 #[derive(Debug)]
-struct SplitTrial {
+struct MonitoredSplit {
     /// Its splits have made the ranges with greater ids, up to `newest`.
     newest_before: RangeId,
     newest: RangeId,
@@ -58,7 +58,7 @@ impl HarmfulSplitDetector {
             .observe(now_ms, view, self.is_crossing(now_ms));
         let is_colocating = view
             .data_ranges()
-            .any(|r| self.is_crossed(now_ms, r) && r.goal_of == Some(Scheduler::MergeRanges));
+            .any(|r| self.is_crossed(now_ms, r) && r.goal_of == Some(SchedulerKind::MergeRanges));
         if is_colocating
             || now_ms < self.colocated_until_ms
                 && view.sum(RangeView::multi_key_qps) >= CROSSING_QPS_MIN
@@ -69,7 +69,7 @@ impl HarmfulSplitDetector {
             + view.sum(|r| r.transactions.cross_range_per_minute) / 60;
         if self.trial.is_none() && view.ranges.iter().any(is_split_by_load) {
             self.affinity.note_overload(now_ms, qps);
-            self.trial = newest_range(view).map(|newest_before| SplitTrial {
+            self.trial = newest_range(view).map(|newest_before| MonitoredSplit {
                 newest_before,
                 newest: newest_before,
                 before_qps: qps,
@@ -118,7 +118,7 @@ impl HarmfulSplitDetector {
     }
 }
 
-impl SplitTrial {
+impl MonitoredSplit {
     fn has_made(&self, range: &RangeView) -> bool {
         self.newest_before < range.range.id && range.range.id <= self.newest
     }
@@ -130,7 +130,7 @@ impl SplitTrial {
         let mut goals = view.ranges.iter().filter(is_new).flat_map(|r| &r.goal);
         let is_moving = goals.any(|it| !matches!(it, OperatorGoal::Lead(_)));
         if let Some(failed_ms) = self.failed_ms {
-            let is_merging = |r: &RangeView| r.goal_of == Some(Scheduler::MergeRanges);
+            let is_merging = |r: &RangeView| r.goal_of == Some(SchedulerKind::MergeRanges);
             if is_moving
                 || view.ranges.iter().any(is_merging)
                 || (before * 3 / 4..before * 3 / 2).contains(&qps)
@@ -159,7 +159,7 @@ impl SplitTrial {
 /// A split by size leaves the key to the range's leader, and a person's split is no trial.
 fn is_split_by_load(range: &RangeView) -> bool {
     matches!(&range.goal, Some(OperatorGoal::Split(key)) if !key.is_empty())
-        && range.goal_of == Some(Scheduler::SplitRanges)
+        && range.goal_of == Some(SchedulerKind::SplitRanges)
 }
 
 fn newest_range(view: &ClusterView) -> Option<RangeId> {

@@ -25,15 +25,15 @@ mod tables;
 
 use crate::bootstrap::FIRST_ALLOCATED_ID;
 use crate::leader::present;
-use crate::{config, data_bootstrap, hints, keys, version};
+use crate::{boundary_hints, config, data_bootstrap, keys, version};
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::eval::{Context, Evaluator, Txn, View};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
 use rangekv_proto::internal::placement_command::{self as command, Kind};
 use rangekv_proto::internal::{
     PlacementCommand, PlacementReply, PlacementState, RangeDescriptor, StoreRecord,
 };
-use rangekv_proto::settings::{self, SettingScope};
+use rangekv_proto::settings::{self, SettingArea};
 use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -108,10 +108,10 @@ impl StoreRole {
 /// state. There are exceptions: the reply to `AllocateIds` carries only `first_id`, and the
 /// commands in tables.rs, metadata.rs and backups.rs return what they are about.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct PlacementModel;
+pub struct PlacementEvaluator;
 
-impl Evaluator for PlacementModel {
-    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+impl Evaluator for PlacementEvaluator {
+    fn evaluate(&self, context: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let reply = match PlacementCommand::decode(&command[..]) {
             _ if context.start >= keys::PLACEMENT_END => {
                 refused("placement commands are for range 1 alone")
@@ -144,7 +144,7 @@ pub fn encode(kind: Kind) -> Bytes {
     PlacementCommand { kind: Some(kind) }.encode_to_vec().into()
 }
 
-/// Reads the whole state, except for the [`hints`] and the stop leases. The error names a record that this version can't read.
+/// Reads the whole state, except for the [`boundary_hints`] and the stop leases. The error names a record that this version can't read.
 pub fn read_state(view: &dyn View) -> Result<PlacementState, String> {
     let mut stores = Vec::new();
     view.scan(keys::STORES, keys::STORES_END, &mut |key, value| {
@@ -202,13 +202,13 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
     let mut reply = PlacementReply::default();
     match kind {
         Kind::ReadState(_) => {
-            state.hints = hints::StoredHints::read(txn, now_ms)?.into_hints();
+            state.hints = boundary_hints::BoundaryHints::read(txn, now_ms)?.into_hints();
             state.stop_leases = stop_leases::read(txn, &state, now_ms)?;
             reply.state = Some(state);
             return Ok(reply);
         }
         Kind::AllocateIds(c) => {
-            let hints = hints::StoredHints::read(txn, now_ms)?;
+            let hints = boundary_hints::BoundaryHints::read(txn, now_ms)?;
             reply.first_id = allocate_ids(&state, c.count, txn)?;
             if c.is_manual_split {
                 hints.note_manual(reply.first_id..reply.first_id + c.count, txn);
@@ -216,7 +216,7 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
             return Ok(reply);
         }
         Kind::RegisterStore(c) => {
-            let hints = hints::StoredHints::read(txn, now_ms)?;
+            let hints = boundary_hints::BoundaryHints::read(txn, now_ms)?;
             (reply.first_id, reply.ranges) = register_store(&state, c, txn)?;
             let given = reply.ranges.iter().map(|range| range.id);
             hints.registered(state.next_id, given, state.stores.is_empty(), txn);
@@ -274,7 +274,7 @@ fn set_config(
     txn: &mut Txn<'_>,
 ) -> Result<(), String> {
     // "default" deletes the record, so that the default of a later version takes effect.
-    if c.value == "default" && SettingScope::Placement.find(&c.name).is_some() {
+    if c.value == "default" && SettingArea::Placement.find(&c.name).is_some() {
         txn.delete(keys::config(&c.name));
     } else {
         let value = config::check(&c.name, &c.value)?;

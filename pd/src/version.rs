@@ -129,7 +129,7 @@ pub(crate) fn raise(
 
 /// Why the cluster's version is lower than the newest that a program supports. The fields are part of `ctl --json`.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct VersionBlocker {
+pub struct UpgradeBlocker {
     /// The store that holds the version back.
     pub store: u64,
     /// The reason, as text for people.
@@ -166,7 +166,7 @@ impl DriverLeaderState {
     }
 
     /// The stores that keep the cluster's version from rising, in the order of their ids.
-    pub fn held_back(&self, now_ms: u64, state: &PlacementState) -> Vec<VersionBlocker> {
+    pub fn held_back(&self, now_ms: u64, state: &PlacementState) -> Vec<UpgradeBlocker> {
         let versions: Vec<_> = self.versions(state).collect();
         let supported = versions
             .iter()
@@ -197,7 +197,7 @@ impl DriverLeaderState {
         let held = versions.into_iter().filter_map(|(store, versions)| {
             let why = why(store, versions)?;
             let store = store.0;
-            Some(VersionBlocker { store, why })
+            Some(UpgradeBlocker { store, why })
         });
         held.collect()
     }

@@ -3,8 +3,8 @@
 //! Running operators count as finished: a range with an operator has the leader and the replicas
 //! that are the operator's goal. So a later decision never repeats an earlier one.
 
-use crate::config::{Config, ReplicationFactor};
-use crate::operator::{OperatorGoal, Proposal, Scheduler};
+use crate::config::{Config, ReplicationMode};
+use crate::operator::{OperatorGoal, OperatorProposal, SchedulerKind};
 use bytes::Bytes;
 use rangekv_proto::internal::TransactionLoad;
 use rangekv_proto::PLACEMENT_RANGE;
@@ -47,7 +47,7 @@ pub struct StoreView {
     /// How many bytes of further replicas the store's disk can take; 0 = it is too full for any.
     pub spare_bytes: u64,
     /// Whether its disk has the space that a leader needs.
-    pub disk: DiskSpace,
+    pub disk: FreeSpaceLevel,
     /// The store uses most of the processor time that it may use, or one of its workers most of a core.
     pub is_busy: bool,
     /// For how long it has been busy without a break.
@@ -64,7 +64,7 @@ pub struct StoreView {
 
 /// The level of free space on a store's disk, from best to worst. `leader/disks.rs` has the thresholds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum DiskSpace {
+pub enum FreeSpaceLevel {
     /// The store may lead.
     #[default]
     Enough,
@@ -77,7 +77,7 @@ pub enum DiskSpace {
 impl StoreView {
     /// Whether leaders may move to the store.
     pub fn can_lead(&self) -> bool {
-        self.can_lead_but_for_disk() && self.disk == DiskSpace::Enough
+        self.can_lead_but_for_disk() && self.disk == FreeSpaceLevel::Enough
     }
 
     /// As [`can_lead`](Self::can_lead), whatever space its disk has.
@@ -96,7 +96,7 @@ pub struct RangeView {
     /// The goal of the running operator.
     pub goal: Option<OperatorGoal>,
     /// The source of the running operator.
-    pub goal_of: Option<Scheduler>,
+    pub goal_of: Option<SchedulerKind>,
     /// The leader was moved not long ago, and should stay unless a move is necessary.
     pub cooling: bool,
     /// That was because a person wanted it.
@@ -113,7 +113,7 @@ pub struct RangeView {
     pub is_loaded: bool,
     /// It was split or loaded less than `range-merge-after` ago.
     pub was_needed: bool,
-    /// A person wanted the range to begin where it does, and that [still counts](crate::hints).
+    /// A person wanted the range to begin where it does, and that [still counts](crate::boundary_hints).
     pub split_by_hand: bool,
     /// Replicas that lag or are down, according to the leader.
     pub lagging: BTreeSet<ReplicaId>,
@@ -186,7 +186,7 @@ impl ClusterView {
     }
 
     /// Adds `proposals` to the view as running operators.
-    pub fn assume(&mut self, proposals: &[Proposal]) {
+    pub fn assume(&mut self, proposals: &[OperatorProposal]) {
         for proposal in proposals {
             let mut ranges = self.ranges.iter_mut();
             if let Some(range) = ranges.find(|r| r.range.id == proposal.range) {
@@ -227,8 +227,8 @@ impl ClusterView {
     }
 
     /// The disk space of `store`. A removed store has none.
-    pub fn disk(&self, store: StoreId) -> DiskSpace {
-        self.store(store).map_or(DiskSpace::Full, |s| s.disk)
+    pub fn disk(&self, store: StoreId) -> FreeSpaceLevel {
+        self.store(store).map_or(FreeSpaceLevel::Full, |s| s.disk)
     }
 
     /// Stores to which leaders may move.
@@ -339,7 +339,7 @@ impl ClusterView {
     }
 
     /// The setting for the voters of `range`; `None` = its members are chosen by hand.
-    fn factor(&self, range: &RangeView) -> Option<ReplicationFactor> {
+    fn factor(&self, range: &RangeView) -> Option<ReplicationMode> {
         if range.range.id == PLACEMENT_RANGE {
             self.config.placement_replicas
         } else {
@@ -363,7 +363,7 @@ impl ClusterView {
         // On the stores of the data, range 1 need not survive more than the data does.
         let follows_data = id == PLACEMENT_RANGE
             && !self.has_placement_nodes()
-            && self.factor(range) == Some(ReplicationFactor::Auto);
+            && self.factor(range) == Some(ReplicationMode::Auto);
         if follows_data {
             kept.min(self.config.replication_factor.replicas_max())
         } else {
@@ -375,7 +375,7 @@ impl ClusterView {
     /// unless a factor is 1 or there is only one store.
     pub fn may_shrink_to(&self, range: &RangeView, target: usize) -> bool {
         let factors = [self.factor(range), Some(self.config.replication_factor)];
-        let one = factors.contains(&Some(ReplicationFactor::Fixed(1)));
+        let one = factors.contains(&Some(ReplicationMode::Fixed(1)));
         target >= 3 || one || self.eligible_stores(range).count() == 1
     }
 }
@@ -437,7 +437,7 @@ impl RangeView {
 
     /// Whether the running operator may be interrupted for a more urgent one.
     pub fn goal_can_wait(&self) -> bool {
-        self.goal_of.is_some_and(Scheduler::can_wait)
+        self.goal_of.is_some_and(SchedulerKind::can_wait)
     }
 
     /// The leader after the running operator has finished.

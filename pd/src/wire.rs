@@ -1,6 +1,6 @@
 //! Converts orders to protobuf and back.
 
-use crate::operator::{MemberChange, OperatorId, PlannedStep, StepOrder};
+use crate::operator::{MemberChange, OperatorId, PlannedStep, StepCommand};
 use prost::Message;
 use rangekv_proto::internal as pb;
 use rangekv_proto::internal::admin_command::{
@@ -12,8 +12,8 @@ use rangekv_proto::{
     StoreId, TraceMark,
 };
 
-impl From<&StepOrder> for pb::Order {
-    fn from(order: &StepOrder) -> Self {
+impl From<&StepCommand> for pb::Order {
+    fn from(order: &StepCommand) -> Self {
         use pb::order::Step as Wire;
         let step = match &order.step {
             PlannedStep::TransferLeader(to) => Wire::TransferLeader(to.0),
@@ -37,7 +37,7 @@ impl From<&StepOrder> for pb::Order {
     }
 }
 
-impl TryFrom<&pb::Order> for StepOrder {
+impl TryFrom<&pb::Order> for StepCommand {
     type Error = &'static str;
 
     fn try_from(order: &pb::Order) -> Result<Self, Self::Error> {
@@ -58,7 +58,7 @@ impl TryFrom<&pb::Order> for StepOrder {
                 PlannedStep::Merge(RangeId(merge.source), epoch)
             }
         };
-        Ok(StepOrder {
+        Ok(StepCommand {
             operator: OperatorId(order.operator),
             range: RangeId(order.range),
             epoch: Epoch {
@@ -108,7 +108,7 @@ fn change_from_wire(change: &pb::admin_command::Change) -> MemberChange {
     }
 }
 
-impl StepOrder {
+impl StepCommand {
     /// The command to range 1 for the ids that the order needs on a range with `replicas` replicas; `None` = it needs
     /// none.
     pub fn ids_needed(&self, replicas: usize) -> Option<AllocateIds> {

@@ -7,11 +7,11 @@ use crate::model;
 
 use model::{apply, catch_up};
 use proptest::prelude::*;
-use rangekv_pd::config::ReplicationFactor;
+use rangekv_pd::config::ReplicationMode;
 use rangekv_pd::operator::OperatorGoal;
 use rangekv_pd::plan::{next, NextStep};
 use rangekv_pd::schedule::schedule;
-use rangekv_pd::view::{ClusterView, DiskSpace, RangeView, StoreView};
+use rangekv_pd::view::{ClusterView, FreeSpaceLevel, RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,10 +23,10 @@ fn any_cluster() -> impl Strategy<Value = ClusterView> {
     let one = (any::<u64>(), 0usize..5, 0..SIZE_BYTES_MAX, 0u64..5_000);
     let stores = prop::collection::vec(0u8..10, 3..9);
     let factor = prop::sample::select(vec![
-        ReplicationFactor::Auto,
-        ReplicationFactor::Fixed(1),
-        ReplicationFactor::Fixed(3),
-        ReplicationFactor::Fixed(5),
+        ReplicationMode::Auto,
+        ReplicationMode::Fixed(1),
+        ReplicationMode::Fixed(3),
+        ReplicationMode::Fixed(5),
     ]);
     let ranges = prop::collection::vec(one, 1..60);
     (stores, ranges, factor, 0u64..2).prop_map(|(kinds, ranges, factor, load)| {
@@ -160,7 +160,7 @@ fn at_rest(view: &ClusterView) -> Result<(), TestCaseError> {
     }
     let leaders = view.leaders();
     let counts = || able.iter().map(|s| leaders[&s.id]);
-    let single = view.config.replication_factor == ReplicationFactor::Fixed(1);
+    let single = view.config.replication_factor == ReplicationMode::Fixed(1);
     if able.len() >= 3 && !single && view.sum(RangeView::qps) == 0 {
         let spread = counts().max().unwrap() - counts().min().unwrap();
         prop_assert!(
@@ -193,12 +193,12 @@ proptest! {
     #[test]
     fn disks_come_to_rest_with_the_leaders_on_the_best_ones(
         view in any_cluster(),
-        disks in prop::collection::vec(prop::sample::select(vec![DiskSpace::Enough, DiskSpace::Low, DiskSpace::Full]), 9),
+        disks in prop::collection::vec(prop::sample::select(vec![FreeSpaceLevel::Enough, FreeSpaceLevel::Low, FreeSpaceLevel::Full]), 9),
     ) {
         let mut view = view;
         for (store, disk) in view.stores.iter_mut().zip(disks) {
             store.disk = disk;
-            if disk == DiskSpace::Full {
+            if disk == FreeSpaceLevel::Full {
                 store.spare_bytes = 0;
             }
         }

@@ -6,14 +6,14 @@
 use crate::model::apply;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_model::slots::{slot_at, slot_start, SLOTS};
-use rangekv_pd::bootstrap::{Bootstrap, InitialMember};
-use rangekv_pd::config::{Config, ReplicationFactor};
+use rangekv_pd::bootstrap::{InitialLayout, InitialMember};
+use rangekv_pd::config::{Config, ReplicationMode};
 use rangekv_pd::leader::DriverLeaderState;
-use rangekv_pd::operator::{ManualOperator, PlannedStep, StepOrder};
+use rangekv_pd::operator::{ManualOperator, PlannedStep, StepCommand};
 use rangekv_pd::schedule::split_ranges::is_burden;
-use rangekv_pd::state::{encode, PlacementModel};
+use rangekv_pd::state::{encode, PlacementEvaluator};
 use rangekv_pd::view::RangeView;
 use rangekv_proto::internal::placement_command::{Kind, ReadState, RegisterStore, SetConfig};
 use rangekv_proto::internal::{
@@ -122,13 +122,12 @@ struct Served {
 impl Cluster {
     /// A new cluster with `ranges` data ranges.
     pub fn new(stores: u64, ranges: usize, machine: Machine) -> Cluster {
-        Cluster::with_factor(stores, ranges, machine, ReplicationFactor::Auto)
+        Cluster::with_factor(stores, ranges, machine, ReplicationMode::Auto)
     }
 
     /// As [`new`](Self::new), with three replicas of each range.
     pub fn of_three_replicas(stores: u64, ranges: usize, machine: Machine) -> Cluster {
-        let mut cluster =
-            Cluster::with_factor(stores, ranges, machine, ReplicationFactor::Fixed(3));
+        let mut cluster = Cluster::with_factor(stores, ranges, machine, ReplicationMode::Fixed(3));
         cluster.set("replication-factor", "3");
         cluster
     }
@@ -137,14 +136,14 @@ impl Cluster {
         stores: u64,
         ranges: usize,
         machine: Machine,
-        factor: ReplicationFactor,
+        factor: ReplicationMode,
     ) -> Cluster {
         let member = |n| InitialMember {
             name: format!("n{n}"),
             address: format!("n{n}:1"),
         };
         let members: Vec<InitialMember> = (1..=stores).map(member).collect();
-        let plan = Bootstrap::plan(&members, ranges, factor).unwrap();
+        let plan = InitialLayout::plan(&members, ranges, factor).unwrap();
         let ranges = plan.ranges.into_iter().map(|range| RangeView {
             leader: Some(range.replicas[0].store),
             range,
@@ -354,7 +353,7 @@ impl Cluster {
     }
 
     fn command(&mut self, kind: Kind) -> PlacementReply {
-        let context = Context {
+        let context = EvalContext {
             now_ms: self.second * 1_000,
             uncertainty_ms: 0,
             latest_ms: self.second * 1_000,
@@ -365,7 +364,7 @@ impl Cluster {
             cache: None,
         };
         let mut txn = Txn::new(&self.records);
-        let reply = PlacementModel.evaluate(&context, &encode(kind), &mut txn);
+        let reply = PlacementEvaluator.evaluate(&context, &encode(kind), &mut txn);
         for (key, value) in txn.into_writes() {
             match value {
                 Some(value) => self.records.insert(key, value),
@@ -499,7 +498,7 @@ impl Cluster {
         }
     }
 
-    fn carry_out(&mut self, order: &StepOrder) {
+    fn carry_out(&mut self, order: &StepCommand) {
         if matches!(order.step, PlannedStep::TransferLeader(to) if self.down.contains(&to))
             || self.is_one_key && matches!(order.step, PlannedStep::Split(_))
         {

@@ -25,9 +25,9 @@ use crate::model;
 use model::pursue;
 use proptest::prelude::*;
 use rangekv_pd::config::{self, Config};
-use rangekv_pd::operator::{OperatorGoal, Proposal, Scheduler};
+use rangekv_pd::operator::{OperatorGoal, OperatorProposal, SchedulerKind};
 use rangekv_pd::schedule::{drain_status, merge_ranges, schedule};
-use rangekv_pd::view::{ClusterView, DiskSpace, RangeView, StoreView};
+use rangekv_pd::view::{ClusterView, FreeSpaceLevel, RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -72,7 +72,7 @@ fn a_requested_merge_waits_until_a_new_learner_is_gone() {
         command(&mut script, &format!("range 2 on {left} led-by 1"));
         command(&mut script, "range 3 on 1 2 3 led-by 1");
         let [left, right] = [0, 1].map(|at| &script.view.ranges[at]);
-        let step = merge_ranges::step(left, right, Scheduler::Manual, String::new());
+        let step = merge_ranges::step(left, right, SchedulerKind::Manual, String::new());
         assert_eq!(step.is_some(), goes_on);
     }
 }
@@ -134,9 +134,9 @@ fn command(script: &mut Script, line: &str) {
                 successor: successor.unwrap_or_default().into(),
                 spare_bytes: if is("full") { 0 } else { u64::MAX },
                 disk: match (is("full"), is("low")) {
-                    (true, _) => DiskSpace::Full,
-                    (_, true) => DiskSpace::Low,
-                    _ => DiskSpace::Enough,
+                    (true, _) => FreeSpaceLevel::Full,
+                    (_, true) => FreeSpaceLevel::Low,
+                    _ => FreeSpaceLevel::Enough,
                 },
                 placement: is("placement"),
                 slow: is("slow").then(|| "syncs take long".into()),
@@ -198,7 +198,7 @@ fn range(id: u64, words: &[&str]) -> RangeView {
             ("nobody", "led-by") => range.leader = None,
             (word, "led-by") => range.leader = Some(store(word)),
             (word, "for") => {
-                range.goal_of = Scheduler::ALL.into_iter().find(|s| s.name() == word);
+                range.goal_of = SchedulerKind::ALL.into_iter().find(|s| s.name() == word);
                 assert!(range.goal_of.is_some(), "unknown scheduler {word}");
             }
             (word, "size") => range.size_bytes = word.parse().unwrap(),
@@ -272,7 +272,7 @@ fn round(script: &mut Script) -> String {
     out
 }
 
-fn arrive(view: &mut ClusterView, proposal: &Proposal, out: &mut String) {
+fn arrive(view: &mut ClusterView, proposal: &OperatorProposal, out: &mut String) {
     let stores = view.stores.clone();
     let mut ranges = view.ranges.iter_mut();
     let range = ranges.find(|r| r.range.id == proposal.range).unwrap();
@@ -376,15 +376,15 @@ fn spread(view: &ClusterView) -> u64 {
 /// The leader transfers that the schedulers propose.
 fn transfers(view: &ClusterView) -> Vec<(RangeId, StoreId)> {
     let leading = [
-        Scheduler::RelieveSlow,
-        Scheduler::EvictLeaders,
-        Scheduler::BalanceLeaders,
+        SchedulerKind::RelieveSlow,
+        SchedulerKind::EvictLeaders,
+        SchedulerKind::BalanceLeaders,
     ];
     let verdicts = schedule(view).into_iter();
     let proposals = verdicts
         .filter(|it| leading.contains(&it.scheduler))
         .flat_map(|v| v.proposals);
-    let to = |p: Proposal| match p.goal {
+    let to = |p: OperatorProposal| match p.goal {
         OperatorGoal::Lead(to) => (p.range, to),
         other => panic!("{other}"),
     };

@@ -104,8 +104,8 @@ impl TryFrom<&pb::Route> for Route {
     }
 }
 
-impl From<AttemptId> for pb::Attempt {
-    fn from(id: AttemptId) -> Self {
+impl From<TxnAttemptId> for pb::Attempt {
+    fn from(id: TxnAttemptId) -> Self {
         pb::Attempt {
             store: id.store.0,
             boot: id.boot,
@@ -114,9 +114,9 @@ impl From<AttemptId> for pb::Attempt {
     }
 }
 
-impl From<&pb::Attempt> for AttemptId {
+impl From<&pb::Attempt> for TxnAttemptId {
     fn from(id: &pb::Attempt) -> Self {
-        AttemptId {
+        TxnAttemptId {
             store: StoreId(id.store),
             boot: id.boot,
             number: id.number,

@@ -1,6 +1,6 @@
 //! The settings of one Redis database. Each is a record of the cluster metadata, `database/<number>/<setting>`.
 
-use crate::settings::{Setting, MEMORY_MAX, POLICY};
+use crate::settings::{SettingSpec, MEMORY_MAX, POLICY};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub struct DatabaseSettings {
 impl DatabaseSettings {
     /// A value that this version does not understand counts as not set.
     pub fn read(records: &Records, db: u8) -> DatabaseSettings {
-        let checked = |row: &Setting, record: String| row.check(records.get(&record)?).ok();
+        let checked = |row: &SettingSpec, record: String| row.check(records.get(&record)?).ok();
         let name = records.get(&record_name(db, "name"));
         DatabaseSettings {
             name: name.map_or(String::new(), |it| String::from_utf8_lossy(it).into()),

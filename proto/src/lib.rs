@@ -1,7 +1,7 @@
 //! The vocabulary that every crate shares: ids, range descriptors, requests and their errors ([`types`]), the formats
 //! that all nodes understand ([`cluster_version`]), and the generated protobuf code ([`internal`]).
 //!
-//! Only [`convert`] and [`frame`] convert domain types to and from their wire form. All hand-written formats share one
+//! Only [`convert`] and [`request_codec`] convert domain types to and from their wire form. All hand-written formats share one
 //! encoding of numbers ([`varint`]). All crates reserve memory by one type ([`reservation`]).
 
 mod bugs;
@@ -9,15 +9,15 @@ pub mod checked_codec;
 pub mod cluster_version;
 pub mod convert;
 pub mod database_settings;
-pub mod frame;
 pub mod hex;
-pub mod outcome;
 mod rejected_streams;
+pub mod request_codec;
 pub mod reservation;
 pub mod settings;
 pub mod store_names;
 pub mod types;
 pub mod varint;
+pub mod write_outcome;
 
 /// Generated from `proto/internal.proto`.
 #[allow(missing_docs, clippy::all, clippy::too_many_lines)]
@@ -47,6 +47,6 @@ pub mod etcd {
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 pub use cluster_version::ClusterVersion;
-pub use outcome::{WriteId, WriteOutcome};
 pub use rejected_streams::RejectedStreams;
 pub use types::*;
+pub use write_outcome::{WriteId, WriteOutcome};

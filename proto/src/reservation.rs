@@ -99,16 +99,16 @@ impl Drop for Reservation {
 }
 
 /// A pool of a fixed size. It grants any one reservation while it is empty, so that large work is slow, and not impossible.
-pub struct FixedPool {
+pub struct FixedMemoryPool {
     bytes_max: usize,
     granted_bytes: AtomicUsize,
 }
 
-impl FixedPool {
+impl FixedMemoryPool {
     /// An empty pool.
     pub fn new(bytes_max: usize) -> Arc<Self> {
         let granted_bytes = AtomicUsize::new(0);
-        Arc::new(FixedPool {
+        Arc::new(FixedMemoryPool {
             bytes_max,
             granted_bytes,
         })
@@ -120,7 +120,7 @@ impl FixedPool {
     }
 }
 
-impl MemoryPool for FixedPool {
+impl MemoryPool for FixedMemoryPool {
     fn take(&self, bytes: usize) -> bool {
         let with = |granted: usize| {
             let sum = granted.saturating_add(bytes);
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn a_pool_has_granted_the_sum_of_its_live_reservations() {
-        let pool = FixedPool::new(100);
+        let pool = FixedMemoryPool::new(100);
         let first = Reservation::of(pool.clone(), 60).unwrap();
         assert!(Reservation::of(pool.clone(), 41).is_none());
         assert!(first.raise_to(70) && first.raise_to(10) && !first.add(31));

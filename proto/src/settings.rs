@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 /// A row of the table.
 #[derive(Debug)]
-pub struct Setting {
+pub struct SettingSpec {
     /// Decides where its value is stored.
-    pub scope: SettingScope,
+    pub scope: SettingArea,
     /// As in `rangekv ctl config set`, in lower case.
     pub name: &'static str,
     /// In canonical form.
@@ -22,7 +22,7 @@ pub struct Setting {
 
 /// The part of the product that a setting configures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SettingScope {
+pub enum SettingArea {
     /// The value is in `PlacementState::config`, and reaches the stores in the replies to their heartbeats.
     Placement,
     /// `CONFIG` knows it too, and its errors are Redis's. The value is in the cluster metadata, which each node keeps on disk.
@@ -57,11 +57,11 @@ macro_rules! settings {
     ($($constant:ident = $scope:ident, $name:literal, $default:literal, $kind:ident $(($($bounds:expr),+))?, $help:literal;)+) => {
         $(
             #[doc = concat!("`", $name, "`: ", $help)]
-            pub const $constant: Setting =
-                Setting { scope: SettingScope::$scope, name: $name, default: $default, help: $help, kind: SettingKind::$kind $(($($bounds),+))? };
+            pub const $constant: SettingSpec =
+                SettingSpec { scope: SettingArea::$scope, name: $name, default: $default, help: $help, kind: SettingKind::$kind $(($($bounds),+))? };
         )+
         /// All settings. Those of one scope are sorted by name.
-        pub const SETTINGS: &[Setting] = &[$($constant),+];
+        pub const SETTINGS: &[SettingSpec] = &[$($constant),+];
     };
 }
 
@@ -198,19 +198,19 @@ const MEMORY_UNITS: Units = &[
     ("k", 1_000), ("m", 1_000_000), ("g", 1_000_000_000), ("b", 1),
 ];
 
-impl SettingScope {
+impl SettingArea {
     /// Its settings, sorted by name.
-    pub fn settings(self) -> impl Iterator<Item = &'static Setting> {
+    pub fn settings(self) -> impl Iterator<Item = &'static SettingSpec> {
         SETTINGS.iter().filter(move |it| it.scope == self)
     }
 
     /// Its setting called `name`.
-    pub fn find(self, name: &str) -> Option<&'static Setting> {
+    pub fn find(self, name: &str) -> Option<&'static SettingSpec> {
         self.settings().find(|it| it.name == name)
     }
 }
 
-impl Setting {
+impl SettingSpec {
     /// Converts `typed` to canonical form. The error says why it is invalid.
     pub fn check(&self, typed: &[u8]) -> Result<String, String> {
         let (name, typed) = (self.name, &*String::from_utf8_lossy(typed));
@@ -225,12 +225,12 @@ impl Setting {
         let lower = typed.to_ascii_lowercase();
         match self.kind {
             SettingKind::Word(words) => match (self.scope, words.join(", ")) {
-                (SettingScope::Placement, _) if words.contains(&typed) => Ok(typed.into()),
-                (SettingScope::Placement, all) => {
+                (SettingArea::Placement, _) if words.contains(&typed) => Ok(typed.into()),
+                (SettingArea::Placement, all) => {
                     Err(format!("{name} is one of {all}, not \"{typed}\""))
                 }
-                (SettingScope::Redis, _) if words.contains(&&*lower) => Ok(lower),
-                (SettingScope::Redis, all) => {
+                (SettingArea::Redis, _) if words.contains(&&*lower) => Ok(lower),
+                (SettingArea::Redis, all) => {
                     Err(format!("argument(s) must be one of the following: {all}"))
                 }
             },
@@ -276,30 +276,30 @@ impl Setting {
 pub struct SettingValues(BTreeMap<&'static str, String>);
 
 impl SettingValues {
-    /// Reads the settings of [`SettingScope::Redis`] from the records of the cluster metadata.
+    /// Reads the settings of [`SettingArea::Redis`] from the records of the cluster metadata.
     pub fn new(records: &BTreeMap<String, Bytes>) -> Self {
         let stored =
-            |it: &Setting| Some((it.name, it.check(records.get(&it.record_name())?).ok()?));
-        SettingValues(SettingScope::Redis.settings().filter_map(stored).collect())
+            |it: &SettingSpec| Some((it.name, it.check(records.get(&it.record_name())?).ok()?));
+        SettingValues(SettingArea::Redis.settings().filter_map(stored).collect())
     }
 
-    /// Adds the settings of [`SettingScope::Placement`] from pairs of name and value.
+    /// Adds the settings of [`SettingArea::Placement`] from pairs of name and value.
     pub fn with<'a>(mut self, pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
         self.0.extend(pairs.into_iter().filter_map(|(name, value)| {
-            let setting = SettingScope::Placement.find(name)?;
+            let setting = SettingArea::Placement.find(name)?;
             Some((setting.name, setting.check(value.as_bytes()).ok()?))
         }));
         self
     }
 
-    /// Sets a value. The error is that of [`Setting::check`].
-    pub fn set(&mut self, setting: &Setting, typed: &[u8]) -> Result<(), String> {
+    /// Sets a value. The error is that of [`SettingSpec::check`].
+    pub fn set(&mut self, setting: &SettingSpec, typed: &[u8]) -> Result<(), String> {
         self.0.insert(setting.name, setting.check(typed)?);
         Ok(())
     }
 
     /// Whether the setting is set.
-    pub fn has(&self, setting: &Setting) -> bool {
+    pub fn has(&self, setting: &SettingSpec) -> bool {
         self.0.contains_key(setting.name)
     }
 
@@ -309,13 +309,13 @@ impl SettingValues {
     }
 
     /// The setting's value as it is stored, or else its default.
-    pub fn text(&self, setting: &Setting) -> &str {
+    pub fn text(&self, setting: &SettingSpec) -> &str {
         let value = self.0.get(setting.name);
         value.map_or(setting.default, String::as_str)
     }
 
     /// The value of a setting that is a number.
-    pub fn number(&self, setting: &Setting) -> i64 {
+    pub fn number(&self, setting: &SettingSpec) -> i64 {
         self.text(setting).parse().expect("a checked number")
     }
 
@@ -328,9 +328,9 @@ impl SettingValues {
         Ok(())
     }
 
-    /// Writes the settings of [`SettingScope::Redis`] that are set to the records of the cluster metadata.
+    /// Writes the settings of [`SettingArea::Redis`] that are set to the records of the cluster metadata.
     pub fn store(&self, records: &mut BTreeMap<String, Bytes>) {
-        for setting in SettingScope::Redis.settings().filter(|it| self.has(it)) {
+        for setting in SettingArea::Redis.settings().filter(|it| self.has(it)) {
             records.insert(setting.record_name(), self.text(setting).to_owned().into());
         }
     }
@@ -392,7 +392,7 @@ mod tests {
     #[test]
     fn names_are_sorted_and_unique_and_defaults_are_canonical() {
         assert!(SETTINGS.is_sorted_by_key(|it| (it.scope as u8, it.name)));
-        for setting @ Setting { name, default, .. } in SETTINGS {
+        for setting @ SettingSpec { name, default, .. } in SETTINGS {
             assert_eq!(SETTINGS.iter().filter(|it| it.name == *name).count(), 1);
             assert_eq!(setting.check(default.as_bytes()).as_deref(), Ok(*default));
         }
@@ -407,7 +407,7 @@ mod tests {
         format!("{}{suffix}", n / scale)
     }
 
-    fn reference_row(setting: &Setting) -> String {
+    fn reference_row(setting: &SettingSpec) -> String {
         let mut default = setting.default.to_owned();
         let mut within = |units: Units, min: u64, max: u64| {
             default = with_unit(units, setting.default.parse().unwrap());
@@ -438,11 +438,11 @@ mod tests {
         );
         for (scope, heading) in [
             (
-                SettingScope::Placement,
+                SettingArea::Placement,
                 "Cluster\n\nTimes take `ms`, `s`, `m` or `h`. Sizes take `KiB`, `MiB` or `GiB`.",
             ),
             (
-                SettingScope::Redis,
+                SettingArea::Redis,
                 "Redis\n\n`CONFIG GET` and `CONFIG SET` know these, too.",
             ),
         ] {

@@ -1,6 +1,6 @@
 //! Ids, range descriptors, requests and errors.
 
-use crate::outcome::WriteId;
+use crate::write_outcome::WriteId;
 use bytes::Bytes;
 use std::fmt;
 use std::num::NonZeroU64;
@@ -215,26 +215,26 @@ impl RequestStreamTag {
         self.0 & 1 == 1
     }
 
-    /// The user who has [named](UserTag::request_stream_name) the request stream.
-    pub fn user(self) -> UserTag {
-        UserTag(self.0 as u16 >> 1)
+    /// The user who has [named](UserNameHash::request_stream_name) the request stream.
+    pub fn user(self) -> UserNameHash {
+        UserNameHash(self.0 as u16 >> 1)
     }
 }
 
 /// A hash of a user's name, of 15 bits, by which nodes share their resources. It grants no rights. The default stands for all work
 /// whose user is not known.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct UserTag(u16);
+pub struct UserNameHash(u16);
 
-impl UserTag {
+impl UserNameHash {
     /// The tag of the user with this name, by FNV-1a.
     pub fn of(name: &[u8]) -> Self {
         let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
-        UserTag(1 + (name.iter().fold(0x811C_9DC5, step) % 0x7FFF) as u16)
+        UserNameHash(1 + (name.iter().fold(0x811C_9DC5, step) % 0x7FFF) as u16)
     }
 
     /// A name for [`RequestStreamTag::new`] that no other caller in the cluster has, made from an unused id. Its lowest bits are this tag.
-    pub fn request_stream_name(self, id: AttemptId) -> NonZeroU64 {
+    pub fn request_stream_name(self, id: TxnAttemptId) -> NonZeroU64 {
         // Boot ids are random, so the numbers that follow them don't meet.
         let first = (id.boot ^ id.store.0 << 48).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16;
         let name = first.wrapping_add(id.number) << 15 | u64::from(self.0);
@@ -244,7 +244,7 @@ impl UserTag {
 
 /// The id of one try at a transaction across ranges. None is used twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct AttemptId {
+pub struct TxnAttemptId {
     /// The store id of the gateway that makes it.
     pub store: StoreId,
     /// The boot id of the gateway's process.
@@ -253,7 +253,7 @@ pub struct AttemptId {
     pub number: u64,
 }
 
-impl AttemptId {
+impl TxnAttemptId {
     /// This bit of the number marks a group: an attempt whose members commit or fail independently of each other.
     pub const GROUP: u64 = 1 << 55;
 
@@ -270,14 +270,14 @@ impl AttemptId {
 
 /// The known votes of the participants of a group, as sets with a bit for each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Votes {
+pub struct ParticipantVotes {
     /// Those that have logged their locks.
     pub prepared: u64,
     /// Those that never will.
     pub refused: u64,
 }
 
-impl Votes {
+impl ParticipantVotes {
     /// Whether a member that `needs` these participants has committed; `None` = that is not known yet.
     pub fn decide(self, needs: u64) -> Option<bool> {
         if needs & self.refused != 0 {
@@ -289,9 +289,9 @@ impl Votes {
 
 /// An attempt that a leader wants to be ended, because it holds lock keys for too long or its gateway is gone.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OrphanedAttempt {
+pub struct OrphanedTxnAttempt {
     /// Which attempt of which transaction.
-    pub id: AttemptId,
+    pub id: TxnAttemptId,
     /// The anchor of the participant that the leader found.
     pub anchor: Bytes,
     /// Locked keys of the participant, if its anchor lies in another range.

@@ -28,7 +28,7 @@ const CONFIGURATIONS: [[ReplicaRole; 2]; 2] = [
 
 /// Whether a store can be spared, as far as heartbeats tell. The ranges must confirm a yes (`node/src/placement/majority.rs`).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StopCheck {
+pub struct StoreStopVerdict {
     /// The [obstacles](DriverLeaderState::obstacles_to_stop).
     pub obstacles: Vec<String>,
     /// The store's ranges. One stands for all that have the same leader and members, so their number does not grow with the data.
@@ -39,13 +39,18 @@ pub struct StopCheck {
 
 impl DriverLeaderState {
     /// Decides whether `store` can be spared, for a while or for good.
-    pub fn stop_check(&self, now_ms: u64, store: StoreId, state: &PlacementState) -> StopCheck {
+    pub fn stop_check(
+        &self,
+        now_ms: u64,
+        store: StoreId,
+        state: &PlacementState,
+    ) -> StoreStopVerdict {
         let view = self.view(now_ms, state);
         let mut seen = BTreeSet::new();
         let is_new = |r: &&RangeView| seen.insert((r.leader, r.voter_stores(), r.stores()));
         let ranges = view.ranges_on(store).filter(is_new);
         let stays = |s: &&StoreView| s.id != store && s.live && !s.has_stop_lease;
-        StopCheck {
+        StoreStopVerdict {
             obstacles: self.obstacles_to_stop(now_ms, store, state),
             ranges: ranges.map(|r| r.range.id).collect(),
             staying: view.stores.iter().filter(stays).map(|s| s.id).collect(),

@@ -1,7 +1,7 @@
 //! Reports on the placement driver and the cluster, for people.
 
 use super::{present, DriverLeaderState};
-use crate::operator::{OperatorState, Scheduler};
+use crate::operator::{OperatorState, SchedulerKind};
 use crate::schedule::SkipReason;
 use crate::state::StoreState;
 use crate::view::RangeView;
@@ -12,7 +12,7 @@ use rangekv_proto::{RangeId, Route, StoreId};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SchedulerStatus {
     /// Which scheduler this is about.
-    pub scheduler: Scheduler,
+    pub scheduler: SchedulerKind,
     /// Whether the scheduler's setting is on.
     pub enabled: bool,
     /// When it last ran, in ms of the leader's monotonic clock; `None` = not in this term.
@@ -39,10 +39,10 @@ pub struct DrainProgress {
 impl DriverLeaderState {
     /// Every scheduler, in order of urgency.
     pub fn scheduler_status(&self) -> Vec<SchedulerStatus> {
-        Scheduler::ALL.map(|it| self.status_of(it)).into()
+        SchedulerKind::ALL.map(|it| self.status_of(it)).into()
     }
 
-    pub(super) fn status_of(&self, scheduler: Scheduler) -> SchedulerStatus {
+    pub(super) fn status_of(&self, scheduler: SchedulerKind) -> SchedulerStatus {
         let known = self.rounds.get(&scheduler).copied();
         known.unwrap_or(SchedulerStatus {
             scheduler,
@@ -86,11 +86,11 @@ impl DriverLeaderState {
         };
         let mut say = |scheduler, text| reasons.push(reason(scheduler, text));
         if !self.is_ready(state) {
-            say(Scheduler::Manual, self.not_ready(state));
+            say(SchedulerKind::Manual, self.not_ready(state));
         }
         if view.leader.is_none() {
             let text = "no store says that it leads the range";
-            say(Scheduler::Manual, text.into());
+            say(SchedulerKind::Manual, text.into());
         }
         if let Some(o) = self.operators.of(range) {
             let (id, goal, waits_for) = (o.id, &o.goal, o.waits_for());
@@ -111,18 +111,18 @@ impl DriverLeaderState {
         }
         if view.held {
             let text = "a person changed it not long ago: it is only repaired";
-            say(Scheduler::Manual, text.into());
+            say(SchedulerKind::Manual, text.into());
         }
         if view.cooling {
             let text = "its leader was moved not long ago";
-            say(Scheduler::BalanceLeaders, text.into());
+            say(SchedulerKind::BalanceLeaders, text.into());
         }
         let about = |r: &&SkipReason| r.range == Some(range);
         reasons.extend(self.reasons.iter().filter(about).cloned());
         let has_own = !reasons.is_empty();
-        reasons.extend(transactions(view).map(|text| reason(Scheduler::SplitRanges, text)));
+        reasons.extend(transactions(view).map(|text| reason(SchedulerKind::SplitRanges, text)));
         let zones = cluster.explain_zones(view).into_iter();
-        reasons.extend(zones.map(|text| reason(Scheduler::SpreadZones, text)));
+        reasons.extend(zones.map(|text| reason(SchedulerKind::SpreadZones, text)));
         if !has_own {
             reasons.extend(self.reasons.iter().filter(|r| r.range.is_none()).cloned());
         }

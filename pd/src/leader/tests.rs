@@ -1,7 +1,7 @@
 //! Tests the leader's soft state over a sequence of heartbeats.
 
 use super::*;
-use crate::operator::{ManualChange, ManualOperator, OperatorState};
+use crate::operator::{ManualConfChange, ManualOperator, OperatorState};
 use crate::state::{encode, tests::Range1};
 use rangekv_proto::internal::placement_command::GrantStopLease;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
@@ -345,7 +345,7 @@ fn by_hand() {
     }
     let move_to = |from, to| Members {
         range: id,
-        change: ManualChange::Move { from, to },
+        change: ManualConfChange::Move { from, to },
     };
     let store = 4;
     for (wanted, why) in [
@@ -364,7 +364,7 @@ fn by_hand() {
         (
             Members {
                 range: id,
-                change: ManualChange::Remove { store },
+                change: ManualConfChange::Remove { store },
             },
             "n4 has no replica of range 2",
         ),
@@ -374,7 +374,7 @@ fn by_hand() {
     let first = leader.submit(10, &state, move_to(3, 4)).unwrap();
     let add = Members {
         range: RangeId(3),
-        change: ManualChange::Add {
+        change: ManualConfChange::Add {
             store,
             voter: false,
         },
@@ -388,7 +388,7 @@ fn by_hand() {
         .orders
         .iter()
         .map(|o| {
-            crate::operator::StepOrder::try_from(o)
+            crate::operator::StepCommand::try_from(o)
                 .unwrap()
                 .step
                 .to_string()
@@ -499,7 +499,7 @@ fn the_schedulers_leave_a_range_where_a_person_put_it_and_not_one_that_was_cut()
         },
         ManualOperator::Members {
             range: RangeId(3),
-            change: ManualChange::Move { from: 3, to: 4 },
+            change: ManualConfChange::Move { from: 3, to: 4 },
         },
     ] {
         leader.submit(10, &state, wanted).unwrap();
@@ -716,7 +716,7 @@ fn with_free_mib(store: u64, ranges: &[u64], mib: u64) -> Heartbeat {
 
 #[test]
 fn a_disk_is_low_before_it_is_full_and_until_it_has_clearly_more_space() {
-    use DiskSpace::{Enough, Full, Low};
+    use FreeSpaceLevel::{Enough, Full, Low};
     let (mut leader, state) = (DriverLeaderState::default(), state(3));
     for (term, own_mib, others_mib, expected) in [
         (7, 9_000, 9_000, Enough),

@@ -5,7 +5,7 @@
 //! having two. If there are not enough stores, the range grows to the next lower odd number,
 //! because an even number survives no more failures.
 
-use super::members::{is_free, StoreChooser};
+use super::store_chooser::{is_free, StoreChooser};
 use super::SchedulerOutput;
 use crate::operator::OperatorGoal;
 use crate::view::ClusterView;

@@ -16,12 +16,12 @@
 //! Placement nodes take no part. A range that has much load or is co-located keeps the replica of its leader.
 
 use super::fair_share::FairStoreShares;
-use super::members::StoreChooser;
 use super::spread_zones::moved;
+use super::store_chooser::StoreChooser;
 use super::{ranked, SchedulerOutput};
-use crate::config::ReplicationFactor;
-use crate::operator::{OperatorGoal, Scheduler};
-use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
+use crate::config::ReplicationMode;
+use crate::operator::{OperatorGoal, SchedulerKind};
+use crate::view::{ClusterView, FreeSpaceLevel, RangeView, StoreView};
 use bytes::Bytes;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeMap;
@@ -38,8 +38,8 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
         let text = format!("range {} is to be repaired first", range.range.id);
         return output.because(text);
     }
-    let is_short = |store: StoreId| view.disk(store) != DiskSpace::Enough;
-    let is_merged = |r: &RangeView| r.goal_of == Some(Scheduler::MergeRanges);
+    let is_short = |store: StoreId| view.disk(store) != FreeSpaceLevel::Enough;
+    let is_merged = |r: &RangeView| r.goal_of == Some(SchedulerKind::MergeRanges);
     if (view.is_partial || view.ranges.iter().any(is_merged))
         && !view.stores.iter().any(|s| is_short(s.id))
     {
@@ -52,7 +52,7 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
             "stores that can hold more: {count}; balance takes two"
         ));
     }
-    if view.data_stores().count() < 3 && view.config.replication_factor == ReplicationFactor::Auto {
+    if view.data_stores().count() < 3 && view.config.replication_factor == ReplicationMode::Auto {
         // Ranges have a single replica here. A third store would undo any move.
         return output.because("two stores: nothing moves until there is a third");
     }

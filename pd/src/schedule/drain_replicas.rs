@@ -5,7 +5,7 @@
 //! This never reduces the number of voters of a range. If no store can take a replica, it stays,
 //! and the scheduler gives the reason.
 
-use super::members::{is_free, StoreChooser};
+use super::store_chooser::{is_free, StoreChooser};
 use super::SchedulerOutput;
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};

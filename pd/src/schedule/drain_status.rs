@@ -1,7 +1,7 @@
 //! Explains why the replicas of a draining or removed store stay where they are, and what a person can do about it.
 
-use super::members::{PlacementVeto, Refusals, StoreChooser};
-use crate::config::ReplicationFactor;
+use super::store_chooser::{PlacementVeto, Refusals, StoreChooser};
+use crate::config::ReplicationMode;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::settings::{PLACEMENT_REPLICAS, REPLICATION_FACTOR};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
@@ -87,14 +87,14 @@ fn lower_factors(mut view: ClusterView, store: StoreId) -> Vec<String> {
         let stuck = stuck_ranges(view, store).into_iter();
         let stuck = stuck.filter(|(range, _)| (range.range.id == PLACEMENT_RANGE) == is_placement);
         let least = stuck.map(|(range, _)| staying(view, range)).min()?;
-        (least > 0).then(|| ReplicationFactor::Auto.replicas(least))
+        (least > 0).then(|| ReplicationMode::Auto.replicas(least))
     };
     let set = |name: &str, voters: usize| format!("rangekv ctl config set {name} {voters}");
     let mut commands = Vec::new();
     if let Some(voters) = fitting(&view, false) {
         commands.push(set(REPLICATION_FACTOR.name, voters));
         // Range 1 may follow.
-        view.config.replication_factor = ReplicationFactor::Fixed(voters);
+        view.config.replication_factor = ReplicationMode::Fixed(voters);
     }
     commands.extend(fitting(&view, true).map(|voters| set(PLACEMENT_REPLICAS.name, voters)));
     commands

@@ -36,16 +36,16 @@ pub struct FairStoreShares {
     pub qps: u64,
     /// Ranges are split for their size: there is `range-spread-size` of data, and there are more stores than replicas, or than three.
     /// Stores that hold all data then share the leaders, and so their caches and disks. Unless the data needs the space, the load has a veto.
-    pub splits_data: SpreadScope,
+    pub splits_data: SizeSplitScope,
     /// Such splits stay. That takes only half as much data.
-    pub keeps_data_split: SpreadScope,
+    pub keeps_data_split: SizeSplitScope,
 }
 
 /// The part of the keyspace in which data is spread for its size: everywhere but in these databases.
 #[derive(Clone, Copy, Debug)]
-pub struct SpreadScope(DatabaseSet);
+pub struct SizeSplitScope(DatabaseSet);
 
-impl SpreadScope {
+impl SizeSplitScope {
     /// Whether `range` has only data that is spread.
     pub fn covers(self, range: &RangeView) -> bool {
         !databases(&range.range.start, &range.range.end).overlaps(self.0)
@@ -76,14 +76,14 @@ impl FairStoreShares {
             (view.sum(|r| r.size_bytes), view.config.range_spread_bytes);
         let spread = |stores: usize, least_bytes: u64, is_vetoed: fn(&RangeView) -> bool| {
             if stores > replicas && all_bytes >= SPACE_FIRST_FACTOR * least_bytes {
-                return SpreadScope(DatabaseSet::NONE);
+                return SizeSplitScope(DatabaseSet::NONE);
             }
             if stores <= replicas.min(3) || all_bytes < least_bytes {
-                return SpreadScope(DatabaseSet::ALL);
+                return SizeSplitScope(DatabaseSet::ALL);
             }
             let vetoes = view.data_ranges().filter(|r| is_vetoed(r));
             let vetoed = vetoes.map(|r| databases(&r.range.start, &r.range.end));
-            SpreadScope(vetoed.fold(DatabaseSet::NONE, DatabaseSet::union))
+            SizeSplitScope(vetoed.fold(DatabaseSet::NONE, DatabaseSet::union))
         };
         let mut shares = FairStoreShares {
             stores,

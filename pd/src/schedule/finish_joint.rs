@@ -4,7 +4,7 @@
 //! This scheduler is first, because a range in a joint configuration can't be changed otherwise,
 //! and needs a majority of both the old and the new voters.
 
-use super::members::is_free;
+use super::store_chooser::is_free;
 use super::SchedulerOutput;
 use crate::operator::OperatorGoal;
 use crate::view::ClusterView;

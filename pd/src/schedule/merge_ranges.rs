@@ -12,15 +12,15 @@
 //! then its leader. Each of these is a separate operator, and each round decides anew which is next.
 
 use super::fair_share::FairStoreShares;
-use super::members::StoreChooser;
 use super::split_ranges::is_too_busy;
+use super::store_chooser::StoreChooser;
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Proposal, Scheduler};
+use crate::operator::{OperatorGoal, OperatorProposal, SchedulerKind};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
 
-const ME: Scheduler = Scheduler::MergeRanges;
+const ME: SchedulerKind = SchedulerKind::MergeRanges;
 
 /// Proposes the next operators of at most `replica-moves-max` merges. Those that copy the least part of their result come first. So a
 /// large range absorbs its small neighbours one by one, and no byte is copied again and again.
@@ -207,9 +207,9 @@ impl MergeLimits {
 pub fn step(
     stays: &RangeView,
     moves: &RangeView,
-    scheduler: Scheduler,
+    scheduler: SchedulerKind,
     reason: String,
-) -> Option<Proposal> {
+) -> Option<OperatorProposal> {
     let leader = stays.leader.filter(|_| stays.learners().next().is_none())?;
     let absorb = |right: &RangeView| OperatorGoal::Merge(right.range.id, right.range.epoch);
     let (range, goal) = if stays.stores() != moves.stores() {
@@ -221,7 +221,7 @@ pub fn step(
     } else {
         (moves, absorb(stays))
     };
-    Some(Proposal {
+    Some(OperatorProposal {
         range: range.range.id,
         goal,
         scheduler,

@@ -1,18 +1,18 @@
-//! Moves leaders off stores whose disks are low or full, each to a voter whose disk is in a better [class](DiskSpace). So it
+//! Moves leaders off stores whose disks are low or full, each to a voter whose disk is in a better [class](FreeSpaceLevel). So it
 //! comes to rest, and moves nothing if all disks are full. Range 1 comes last: its leader gives the orders to the others.
 //!
 //! All leaders move at once, whatever `leader-transfers-max` is. A leader on a full disk refuses writes, so its move is more
 //! urgent than a repair: it interrupts a running operator, and takes a slow or draining store if there is no other.
 
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Scheduler};
-use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
+use crate::operator::{OperatorGoal, SchedulerKind};
+use crate::view::{ClusterView, FreeSpaceLevel, RangeView, StoreView};
 use rangekv_proto::{ReplicaRole, PLACEMENT_RANGE};
 
 /// Also moves leaders that a person, or another scheduler, moved a moment ago.
 pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     // A silent store can't receive orders. The others elect new leaders without it.
-    let is_short = |store: &&StoreView| store.live && store.disk != DiskSpace::Enough;
+    let is_short = |store: &&StoreView| store.live && store.disk != FreeSpaceLevel::Enough;
     if !view.stores.iter().any(|store| is_short(&store)) {
         return output.because("no live store is short of disk space");
     }
@@ -31,7 +31,7 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
             continue;
         }
         let why = match from.disk {
-            DiskSpace::Full => format!("the disk of {} is full", from.name),
+            FreeSpaceLevel::Full => format!("the disk of {} is full", from.name),
             _ => format!("{} is low on disk space", from.name),
         };
         let takes = |to: &&StoreView| may_take(view, range, from, to);
@@ -57,7 +57,7 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
 /// Whether the leader of `range` may move between these stores now.
 fn may_take(view: &ClusterView, range: &RangeView, from: &StoreView, to: &StoreView) -> bool {
     // Range 1 refuses no command on a full disk. It only moves away from a store that may run out of space and stop.
-    if from.disk == DiskSpace::Low || range.range.id == PLACEMENT_RANGE {
+    if from.disk == FreeSpaceLevel::Low || range.range.id == PLACEMENT_RANGE {
         return to.can_lead() && range.obstacle(to.id).is_none();
     }
     let replica = range.range.replica_on(to.id);
@@ -67,5 +67,5 @@ fn may_take(view: &ClusterView, range: &RangeView, from: &StoreView, to: &StoreV
         // An operator that demotes the new leader would hand the range back.
         && range.expected_voters().contains(&to.id)
         && !range.range.is_joint()
-        && range.goal_of != Some(Scheduler::FinishJoint)
+        && range.goal_of != Some(SchedulerKind::FinishJoint)
 }

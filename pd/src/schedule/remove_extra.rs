@@ -5,13 +5,13 @@
 //! goes last. A range keeps three voters when only two stores are left (see
 //! [`ClusterView::may_shrink_to`]), because a third store would need the removed replica again.
 
-use super::members::{is_free, StoreChooser};
+use super::store_chooser::{is_free, StoreChooser};
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Proposal, Scheduler};
+use crate::operator::{OperatorGoal, OperatorProposal, SchedulerKind};
 use crate::view::ClusterView;
 use rangekv_proto::PLACEMENT_RANGE;
 
-const ME: Scheduler = Scheduler::RemoveExtra;
+const ME: SchedulerKind = SchedulerKind::RemoveExtra;
 
 /// Maximum number of ranges that shrink at the same time. Each removed replica leaves records to
 /// delete.
@@ -58,10 +58,10 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
         }
         if let Some(voters) = is_moving.then(|| chooser.finish_move(range)).flatten() {
             // As the balancer's operator, it yields to a repair.
-            output.proposals.push(Proposal {
+            output.proposals.push(OperatorProposal {
                 range: range.range.id,
                 goal: OperatorGoal::only_voters(voters),
-                scheduler: Scheduler::BalanceReplicas,
+                scheduler: SchedulerKind::BalanceReplicas,
                 reason: "a move was left half done".into(),
             });
             continue;

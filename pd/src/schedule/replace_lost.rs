@@ -4,7 +4,7 @@
 //! members, and the scheduler gives the reason. A lost store never causes the removal of a healthy
 //! voter.
 
-use super::members::{is_free, StoreChooser};
+use super::store_chooser::{is_free, StoreChooser};
 use super::SchedulerOutput;
 use crate::operator::OperatorGoal;
 use crate::view::ClusterView;

@@ -4,8 +4,8 @@
 //! alone for `leader-transfer-cooldown`. If a store is busy and no voter can relieve it, a follower first moves to a store that can.
 
 use super::fair_share::LeaderLoads;
-use super::members::StoreChooser;
 use super::spread_zones::moved;
+use super::store_chooser::StoreChooser;
 use super::{balance_replicas, SchedulerOutput};
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};

@@ -3,7 +3,7 @@
 //! One voter of a range moves at a time, and each move lessens its [`ZoneViolations`]. No other scheduler raises those, except to repair or to
 //! drain. So the moves end. With two zones, the voters are spread as evenly as can be.
 
-use super::members::{is_free, StoreChooser};
+use super::store_chooser::{is_free, StoreChooser};
 use super::SchedulerOutput;
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};

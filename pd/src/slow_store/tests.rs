@@ -6,7 +6,7 @@ const MS: u64 = 1_000;
 
 /// Stores whose metrics a test changes, and a judgement every second.
 struct Cluster {
-    slow: SlowStores,
+    slow: SlowStoreDetector,
     paces: BTreeMap<StoreId, Pace>,
     silent: Vec<u64>,
     config: Config,
@@ -17,7 +17,7 @@ impl Cluster {
     /// `n` stores with a quick disk and an idle worker.
     fn new(n: u64) -> Cluster {
         Cluster {
-            slow: SlowStores::default(),
+            slow: SlowStoreDetector::default(),
             paces: (1..=n).map(|s| (StoreId(s), pace(2 * MS, 80))).collect(),
             silent: Vec::new(),
             config: Config::default(),
@@ -156,7 +156,7 @@ fn the_next_leader_of_range_1_goes_on_with_what_was_found() {
     cluster.set(1, 300 * MS, 80);
     cluster.run(4);
     let said = cluster.slow.of(StoreId(1)).cloned().unwrap();
-    cluster.slow = SlowStores::default();
+    cluster.slow = SlowStoreDetector::default();
     cluster.slow.adopt(StoreId(1), &said);
     assert_eq!(cluster.run(2), [1; 2]);
     cluster.set(1, 2 * MS, 80);

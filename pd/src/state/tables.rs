@@ -178,10 +178,10 @@ fn read_tables(view: &dyn View) -> Result<Vec<TableRecord>, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::state::{encode, PlacementModel};
+    use crate::state::{encode, PlacementEvaluator};
     use bytes::Bytes;
     use prost::Message;
-    use rangekv_model::eval::{Context, Evaluator, Txn};
+    use rangekv_model::eval::{EvalContext, Evaluator, Txn};
     use rangekv_proto::internal::placement_command::{
         CreateTable, Kind, ReadTables, RemoveTable, UpdateTable,
     };
@@ -189,7 +189,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     fn run(records: &mut BTreeMap<Bytes, Bytes>, kind: Kind) -> Result<Vec<TableRecord>, String> {
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1,
             uncertainty_ms: 0,
             latest_ms: 1,
@@ -201,7 +201,7 @@ mod tests {
         };
         let before = records.clone();
         let mut txn = Txn::new(&before);
-        let reply = PlacementModel.evaluate(&context, &encode(kind), &mut txn);
+        let reply = PlacementEvaluator.evaluate(&context, &encode(kind), &mut txn);
         let reply = PlacementReply::decode(reply).unwrap();
         for (key, value) in txn.into_writes() {
             match value {

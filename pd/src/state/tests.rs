@@ -35,7 +35,7 @@ impl View for Range1 {
     }
 }
 
-const RANGE_1: Context<'_> = Context {
+const RANGE_1: EvalContext<'_> = EvalContext {
     now_ms: 0,
     uncertainty_ms: 0,
     latest_ms: 0,
@@ -54,7 +54,8 @@ impl Range1 {
     pub(crate) fn run_at(&mut self, now_ms: u64, command: Bytes) -> PlacementReply {
         let before = self.clone();
         let mut txn = Txn::new(&before);
-        let reply = PlacementModel.evaluate(&Context { now_ms, ..RANGE_1 }, &command, &mut txn);
+        let reply =
+            PlacementEvaluator.evaluate(&EvalContext { now_ms, ..RANGE_1 }, &command, &mut txn);
         let reply = PlacementReply::decode(reply).unwrap();
         let writes = txn.into_writes();
         assert!(
@@ -127,7 +128,8 @@ fn a_restart_with_the_same_addresses_writes_nothing() {
         ..registration()
     };
     let mut txn = Txn::new(&range);
-    let reply = PlacementModel.evaluate(&RANGE_1, &encode(Kind::RegisterStore(again)), &mut txn);
+    let reply =
+        PlacementEvaluator.evaluate(&RANGE_1, &encode(Kind::RegisterStore(again)), &mut txn);
     assert_eq!(PlacementReply::decode(reply).unwrap().first_id, 5);
     assert!(txn.is_read_only());
     let moved = range.register(store(5, "n5", 7, "b:1"));
@@ -290,13 +292,13 @@ fn refusals() {
     );
     assert_eq!(range.run(bump(0)).state.unwrap().catalog_version, 3);
 
-    let elsewhere = Context {
+    let elsewhere = EvalContext {
         start: keys::PLACEMENT_END,
         end: b"",
         ..RANGE_1
     };
     let mut txn = Txn::new(&range);
-    let reply = PlacementModel.evaluate(&elsewhere, &encode(bump(0)), &mut txn);
+    let reply = PlacementEvaluator.evaluate(&elsewhere, &encode(bump(0)), &mut txn);
     assert!(txn.is_read_only());
     let reply = PlacementReply::decode(reply).unwrap();
     assert_eq!(reply.error, "placement commands are for range 1 alone");
@@ -373,7 +375,7 @@ impl Reference {
                 Some(first)
             }
             Kind::SetConfig(SetConfig { name, value }) => {
-                SettingScope::Placement.find(name)?;
+                SettingArea::Placement.find(name)?;
                 if value == "default" {
                     self.config.remove(name);
                 } else {

@@ -2,7 +2,7 @@
 //! and be removed. The invariants of version.rs are checked after each step.
 
 use super::*;
-use crate::client::HeartbeatState;
+use crate::heartbeat::HeartbeatClient;
 use crate::state::tests::{set_state, store, Range1};
 use crate::state::StoreState;
 use proptest::prelude::*;
@@ -27,7 +27,7 @@ struct Node {
 #[derive(Debug)]
 struct Process {
     program: ClusterVersion,
-    heartbeats: HeartbeatState,
+    heartbeats: HeartbeatClient,
     leader: DriverLeaderState,
 }
 
@@ -141,7 +141,7 @@ impl Cluster {
         let node = &mut self.nodes[node];
         node.process = (program >= node.sealed && !node.removed).then(|| Process {
             program,
-            heartbeats: HeartbeatState::new(StoreId(node.id), node.id),
+            heartbeats: HeartbeatClient::new(StoreId(node.id), node.id),
             leader: DriverLeaderState::default(),
         });
     }

@@ -8,7 +8,7 @@
 
 use super::api::{backups, transfers};
 use super::error::{DynamoError, Exception, Result};
-use super::request::{table_of_arn, Parameters};
+use super::request::{table_of_arn, RequestParams};
 use super::streams::api::{parse_arn, table_of_iterator};
 use super::table::ACCOUNT;
 use std::fmt;
@@ -54,7 +54,7 @@ pub struct Grant {
 impl FromStr for Grant {
     type Err = String;
 
-    fn from_str(text: &str) -> std::result::Result<Grant, String> {
+    fn from_str(text: &str) -> Result<Grant, String> {
         let Some((names, resource)) = text.split_once(':') else {
             return Err(format!(
                 "{text:?} is not ACTIONS:TABLE, such as read,write:orders"
@@ -151,7 +151,7 @@ impl RequestPermissions {
         &self,
         region: &str,
         operation: &str,
-        request: &Parameters<'_>,
+        request: &RequestParams<'_>,
     ) -> Result<()> {
         let check = |action, table: Option<&str>, index| {
             let table = table.map_or(ALL_TABLES, table_of_arn);
@@ -172,7 +172,7 @@ impl RequestPermissions {
             "TransactGetItems" | "TransactWriteItems" => {
                 for entry in request.array("TransactItems")?.into_iter().flatten() {
                     for (member, action) in PARTS {
-                        if let Some(part) = Parameters::of(entry)?.nested(member)? {
+                        if let Some(part) = RequestParams::of(entry)?.nested(member)? {
                             check(action, part.text("TableName")?, None)?;
                         }
                     }
@@ -221,7 +221,7 @@ impl RequestPermissions {
 }
 
 /// The table of an operation that concerns one. Only the parameter that the operation itself reads may count.
-pub fn table_of(operation: &str, request: &Parameters<'_>) -> Result<Option<String>> {
+pub fn table_of(operation: &str, request: &RequestParams<'_>) -> Result<Option<String>> {
     let parameter = match operation {
         "GetItem"
         | "PutItem"
@@ -264,7 +264,7 @@ pub fn table_of(operation: &str, request: &Parameters<'_>) -> Result<Option<Stri
     Ok(table.map(str::to_owned))
 }
 
-fn table_of_backup<'a>(request: &Parameters<'a>) -> Result<Option<&'a str>> {
+fn table_of_backup<'a>(request: &RequestParams<'a>) -> Result<Option<&'a str>> {
     let arn = request.parsed("BackupArn", backups::parse_arn)?;
     Ok(arn.map(|(table, _)| table))
 }

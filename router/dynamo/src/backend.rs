@@ -1,8 +1,8 @@
 //! What the frontend needs from its node: the client of the cluster, the catalog, and memory.
 
-use super::error::DynamoError;
+use super::error::{DynamoError, Result};
 use bytes::Bytes;
-use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply, PageRequest, PageResult};
+use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply, ScanPageRequest, ScanPageResult};
 use rangekv_model_dynamo::keys;
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::Kind;
@@ -25,11 +25,11 @@ const ASTRAY_MAX: u32 = 16;
 
 /// The items whose writes have turned out to have effects in other ranges, within the last second. Their next writes begin as
 /// transactions. That saves a round, in which a hot item would wait for a lock only to be sent back.
-pub struct CrossRangeItems(pub(crate) ExpiringSet);
+pub struct CrossRangeHints(pub(crate) ExpiringSet);
 
-impl Default for CrossRangeItems {
+impl Default for CrossRangeHints {
     fn default() -> Self {
-        CrossRangeItems(ExpiringSet::new(1_000))
+        CrossRangeHints(ExpiringSet::new(1_000))
     }
 }
 
@@ -44,7 +44,7 @@ pub trait Backend: Send + Sync + 'static {
         place: RangeSelector,
         read_only: bool,
         command: &DynamoCommand,
-    ) -> impl Future<Output = Result<DynamoReply, DynamoError>> + Send {
+    ) -> impl Future<Output = Result<DynamoReply>> + Send {
         let command = command.encode();
         async move {
             let reply = self.encoded_command(place, read_only, command).await?;
@@ -69,12 +69,12 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Decodes the reply to a command. Fails as well if there is too little memory for an answer with its items.
-    fn decode(&self, reply: &[u8], _read_only: bool) -> Result<DynamoReply, DynamoError> {
+    fn decode(&self, reply: &[u8], _read_only: bool) -> Result<DynamoReply> {
         decode(reply)
     }
 
     /// Keeps so many bytes of memory for the answer to a read. Fails if there are too few.
-    fn reserve(&self, _bytes: usize) -> Result<(), DynamoError> {
+    fn reserve(&self, _bytes: usize) -> Result<()> {
         Ok(())
     }
 
@@ -87,42 +87,37 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// What the frontend remembers of recent writes.
-    fn cross_range_items(&self) -> &CrossRangeItems;
+    fn cross_range_items(&self) -> &CrossRangeHints;
 
     /// The table of this name. Its record is at most a second old.
-    fn table(
-        &self,
-        name: &str,
-    ) -> impl Future<Output = Result<Option<Arc<TableRecord>>, DynamoError>> + Send;
+    fn table(&self, name: &str) -> impl Future<Output = Result<Option<Arc<TableRecord>>>> + Send;
 
     /// All tables, by name.
-    fn tables(&self) -> impl Future<Output = Result<Vec<TableRecord>, DynamoError>> + Send;
+    fn tables(&self) -> impl Future<Output = Result<Vec<TableRecord>>> + Send;
 
     /// Changes the catalog. The outer error means that the catalog could not be reached, the inner
     /// one says why it refused the change.
     fn change(
         &self,
         kind: Kind,
-    ) -> impl Future<Output = Result<Result<TableRecord, String>, DynamoError>> + Send;
+    ) -> impl Future<Output = Result<Result<TableRecord, String>>> + Send;
 
     /// Items and bytes under `id`, as last counted. That is the id of `table`, or of one of its indexes.
     fn table_size(&self, table: &TableRecord, id: u32) -> (u64, u64);
 
     /// The restore points that the continuous backup has stored; `None` = the cluster has no such backup.
-    fn stored_points(
-        &self,
-    ) -> impl Future<Output = Result<Option<StoredPoints>, DynamoError>> + Send {
+    fn stored_points(&self) -> impl Future<Output = Result<Option<StoredPoints>>> + Send {
         async { Ok(None) }
     }
 
     /// Has the continuous backup store a restore point with all writes so far. Returns its time, ms since the Unix epoch, or
     /// `None` as above.
-    fn restore_point(&self) -> impl Future<Output = Result<Option<u64>, DynamoError>> + Send {
+    fn restore_point(&self) -> impl Future<Output = Result<Option<u64>>> + Send {
         async { Ok(None) }
     }
 
     /// The backups of all tables, by id.
-    fn table_backups(&self) -> impl Future<Output = Result<Vec<TableBackup>, DynamoError>> + Send {
+    fn table_backups(&self) -> impl Future<Output = Result<Vec<TableBackup>>> + Send {
         async { Ok(Vec::new()) }
     }
 
@@ -131,12 +126,12 @@ pub trait Backend: Send + Sync + 'static {
         &self,
         _old: Option<&TableBackup>,
         _new: &TableBackup,
-    ) -> impl Future<Output = Result<bool, DynamoError>> + Send {
+    ) -> impl Future<Output = Result<bool>> + Send {
         async { Ok(false) }
     }
 
     /// The setting `encrypted-volumes`, as it is now.
-    fn has_encrypted_volumes(&self) -> impl Future<Output = Result<bool, DynamoError>> + Send {
+    fn has_encrypted_volumes(&self) -> impl Future<Output = Result<bool>> + Send {
         async { Ok(false) }
     }
 
@@ -146,7 +141,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// The imports and exports of all tables, by id.
-    fn transfers(&self) -> impl Future<Output = Result<Vec<TableTransfer>, DynamoError>> + Send {
+    fn transfers(&self) -> impl Future<Output = Result<Vec<TableTransfer>>> + Send {
         async { Ok(Vec::new()) }
     }
 
@@ -156,7 +151,7 @@ pub trait Backend: Send + Sync + 'static {
         &self,
         _old: Option<&TableTransfer>,
         _new: Option<&TableTransfer>,
-    ) -> impl Future<Output = Result<bool, DynamoError>> + Send {
+    ) -> impl Future<Output = Result<bool>> + Send {
         async { Ok(false) }
     }
 
@@ -177,7 +172,7 @@ pub async fn ask_next<B: Backend>(
     ranges: &mut RangeIterator,
     read_only: bool,
     command: impl FnOnce(Range<Bytes>) -> DynamoCommand,
-) -> Result<Option<DynamoReply>, DynamoError> {
+) -> Result<Option<DynamoReply>> {
     if ranges.is_done() {
         return Ok(None);
     }
@@ -213,9 +208,9 @@ pub async fn ask_next<B: Backend>(
 pub async fn next_page<B: Backend>(
     backend: &B,
     ranges: &mut RangeIterator,
-    page: &PageRequest,
-) -> Result<Option<PageResult>, DynamoError> {
-    let within = |start, end, page| DynamoCommand::Page(PageRequest { start, end, ..page });
+    page: &ScanPageRequest,
+) -> Result<Option<ScanPageResult>> {
+    let within = |start, end, page| DynamoCommand::Page(ScanPageRequest { start, end, ..page });
     let command = |Range { start, end }| within(start, end, page.clone());
     ranges.is_reverse = page.reverse;
     match ask_next(backend, ranges, true, command).await? {
@@ -226,14 +221,14 @@ pub async fn next_page<B: Backend>(
 }
 
 /// Evaluates a command on the items of one range, of which the first has this key. It may answer [`DynamoReply::NeedsOtherRanges`] from
-/// [memory](CrossRangeItems), without asking.
+/// [memory](CrossRangeHints), without asking.
 pub(crate) async fn try_in_range<B: Backend>(
     backend: &B,
     key: Bytes,
     read_only: bool,
     command: &DynamoCommand,
-) -> Result<DynamoReply, DynamoError> {
-    let CrossRangeItems(remote) = backend.cross_range_items();
+) -> Result<DynamoReply> {
+    let CrossRangeHints(remote) = backend.cross_range_items();
     if !read_only && remote.has(&key, backend.now_ms()) {
         return Ok(DynamoReply::NeedsOtherRanges);
     }
@@ -246,7 +241,7 @@ pub(crate) async fn try_in_range<B: Backend>(
 }
 
 /// Decodes the reply of a range.
-pub fn decode(reply: &[u8]) -> Result<DynamoReply, DynamoError> {
+pub fn decode(reply: &[u8]) -> Result<DynamoReply> {
     DynamoReply::decode(reply).ok_or_else(|| {
         let why = "the range's leader is of another version: its answer is not understood";
         DynamoError::internal(why)

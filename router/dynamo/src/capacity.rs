@@ -4,8 +4,8 @@
 //! All our reads are strongly consistent. A read that did not ask for that is charged half, as in
 //! DynamoDB.
 
-use super::error::DynamoError;
-use super::request::Parameters;
+use super::error::Result;
+use super::request::RequestParams;
 use rangekv_model_dynamo::command::OperationOutput;
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
@@ -25,7 +25,7 @@ pub enum CapacityDetail {
 
 impl CapacityDetail {
     /// The choice that `request` makes.
-    pub fn of(request: &Parameters<'_>) -> Result<CapacityDetail, DynamoError> {
+    pub fn of(request: &RequestParams<'_>) -> Result<CapacityDetail> {
         let choice = request.choice("ReturnConsumedCapacity", &["NONE", "TOTAL", "INDEXES"])?;
         Ok(CapacityDetail::named(choice).unwrap_or(CapacityDetail::None))
     }
@@ -41,7 +41,7 @@ impl CapacityDetail {
     }
 
     /// `ConsumedCapacity` of one table; `None` if it was not asked for.
-    pub fn json(self, table: &TableRecord, units: &Units) -> Option<Json> {
+    pub fn json(self, table: &TableRecord, units: &ConsumedUnits) -> Option<Json> {
         if self == CapacityDetail::None {
             return None;
         }
@@ -63,7 +63,12 @@ impl CapacityDetail {
     }
 
     /// `ConsumedCapacity` of a transaction's part.
-    pub fn transaction_json(self, table: &TableRecord, units: &Units, reads: bool) -> Option<Json> {
+    pub fn transaction_json(
+        self,
+        table: &TableRecord,
+        units: &ConsumedUnits,
+        reads: bool,
+    ) -> Option<Json> {
         let mut json = self.json(table, units)?;
         let kind = if reads {
             "ReadCapacityUnits"
@@ -80,25 +85,25 @@ impl CapacityDetail {
 
 /// The units of a request in one table.
 #[derive(Clone, Debug, Default)]
-pub struct Units {
+pub struct ConsumedUnits {
     /// Those for items.
     pub table: f64,
     /// Those for entries, by the id of their index.
     pub indexes: BTreeMap<u32, f64>,
 }
 
-impl Units {
+impl ConsumedUnits {
     /// Units for items alone.
-    pub fn of(table: f64) -> Units {
-        Units {
+    pub fn of(table: f64) -> ConsumedUnits {
+        ConsumedUnits {
             table,
-            ..Units::default()
+            ..ConsumedUnits::default()
         }
     }
 
     /// Units for writing an item and its entries. Those for the item count `times` times.
-    pub fn of_write(done: &OperationOutput, times: f64) -> Units {
-        let mut units = Units::of(times * write(done.old_bytes.max(done.new_bytes)));
+    pub fn of_write(done: &OperationOutput, times: f64) -> ConsumedUnits {
+        let mut units = ConsumedUnits::of(times * write(done.old_bytes.max(done.new_bytes)));
         for (index, bytes) in &done.entries {
             *units.indexes.entry(*index).or_default() += write(*bytes);
         }
@@ -106,7 +111,7 @@ impl Units {
     }
 
     /// Adds further units.
-    pub fn add(&mut self, more: Units) {
+    pub fn add(&mut self, more: ConsumedUnits) {
         self.table += more.table;
         for (index, units) in more.indexes {
             *self.indexes.entry(index).or_default() += units;

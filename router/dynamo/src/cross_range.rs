@@ -1,4 +1,4 @@
-//! Transactions over items in several ranges, as the work of a [`TxnRun`](rangekv_router::txn::TxnRun).
+//! Transactions over items in several ranges, as the work of a [`TxnCoordinator`](rangekv_router::txn::TxnCoordinator).
 //!
 //! A try with *remote effects* has two rounds. In a step, the leaders of the items evaluate the operations and answer their
 //! effects in other ranges. The commit brings the effects there. A try without remote effects is only a commit, which
@@ -7,21 +7,21 @@
 //! As a member of a [batch](rangekv_router::txn::batch), a transaction always has the two rounds. Nothing is predicted.
 
 use super::backend::Backend;
-use super::error::{DynamoError, Exception};
+use super::error::{DynamoError, Exception, Result};
 use crate::api::items::key_of;
 use crate::api::transact::cancelled;
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
 };
-use rangekv_model_dynamo::effects::SideEffect;
+use rangekv_model_dynamo::derived_writes::DerivedWrite;
+use rangekv_model_dynamo::idempotency::IdempotencyToken;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::stream::StreamShard;
-use rangekv_model_dynamo::token::IdempotencyToken;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{
-    BatchMember, ForwardedTxn, SubRequest, TxnNextStep, TxnProfile, TxnWork, Vote,
+    BatchMember, ForwardedTxn, SubRequest, TxnNextStep, TxnProperties, TxnWork, Vote,
     OPTIMISTIC_READS_MAX,
 };
 use rangekv_router::txn::TxnFailure;
@@ -31,10 +31,7 @@ use std::collections::BTreeMap;
 const FORWARDED_BYTES_MAX: usize = 1 << 20;
 
 /// Carries out a transaction whose items lie in several ranges.
-pub(super) async fn run<B: Backend>(
-    backend: &B,
-    items: ItemTransaction,
-) -> Result<DynamoReply, DynamoError> {
+pub(super) async fn run<B: Backend>(backend: &B, items: ItemTransaction) -> Result<DynamoReply> {
     let (has_token, independent) = (items.token.is_some(), items.independent);
     let keys = items.keys.clone();
     match backend.transact(Box::new(items)).await {
@@ -62,7 +59,7 @@ pub(super) async fn run<B: Backend>(
 pub(super) async fn each<B: Backend>(
     backend: &B,
     operations: Vec<ItemOperation>,
-) -> Result<DynamoReply, DynamoError> {
+) -> Result<DynamoReply> {
     let read_only = operations.iter().all(|one| one.verb == ItemAction::Get);
     let items = ItemTransaction {
         independent: true,
@@ -195,7 +192,7 @@ impl ItemTransaction {
     /// Brings the effects that the step has found to their ranges.
     fn route_effects(&mut self, replies: &[Bytes], routes: &Routes) -> TxnNextStep {
         let mut all = Vec::new();
-        let mut groups = BTreeMap::<_, Vec<SideEffect>>::new();
+        let mut groups = BTreeMap::<_, Vec<DerivedWrite>>::new();
         for reply in &replies[usize::from(self.token.is_some())..] {
             let Some(DynamoReply::WithEffects(ended, effects)) = DynamoReply::decode(reply) else {
                 let why = "a range has not answered the effects of a write";
@@ -208,8 +205,8 @@ impl ItemTransaction {
             }
         }
         self.ended = Some(DynamoReply::Ended(self.merged(all)));
-        let sub_request = |effects: Vec<SideEffect>| SubRequest {
-            lock_keys: effects.iter().map(SideEffect::lock_key).collect(),
+        let sub_request = |effects: Vec<DerivedWrite>| SubRequest {
+            lock_keys: effects.iter().map(DerivedWrite::lock_key).collect(),
             command: DynamoCommand::Apply(effects).encode(),
         };
         TxnNextStep::Commit(groups.into_values().map(sub_request).collect())
@@ -250,11 +247,11 @@ impl ItemTransaction {
 }
 
 impl TxnWork for ItemTransaction {
-    fn profile(&self) -> TxnProfile {
-        TxnProfile {
+    fn profile(&self) -> TxnProperties {
+        TxnProperties {
             is_read_only: self.read_only,
             wants_all_votes: true,
-            ..TxnProfile::of(EvaluatorId::DYNAMO)
+            ..TxnProperties::of(EvaluatorId::DYNAMO)
         }
     }
 
@@ -383,7 +380,7 @@ impl BatchMember for ItemTransaction {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rangekv_model_dynamo::command::{Expressions, TableInfo};
+    use rangekv_model_dynamo::command::{OperationExpressions, TableInfo};
     use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema, KeyType};
     use rangekv_model_dynamo::value::{DynamoValue, Item};
 
@@ -402,7 +399,7 @@ mod tests {
                 },
             },
             item: Item::from([("pk".into(), DynamoValue::S("a".into()))]),
-            expressions: Expressions::default(),
+            expressions: OperationExpressions::default(),
             want_old: false,
             want_new: false,
             want_failed: false,

@@ -5,7 +5,7 @@ use rangekv_proto::BusyReason;
 use rangekv_router::retry::RouterError;
 use serde_json::{json, Value as Json};
 
-pub(crate) type Result<T> = std::result::Result<T, DynamoError>;
+pub(crate) type Result<T, E = DynamoError> = std::result::Result<T, E>;
 
 /// The beginning of many of DynamoDB's messages.
 pub(crate) const INVALID: &str = "One or more parameter values were invalid: ";

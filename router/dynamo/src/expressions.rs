@@ -1,11 +1,11 @@
 //! Reads the expressions of a request. The older parameters are translated into expressions first.
 
 use super::error::{invalid, invalid_parameter, DynamoError, Result};
-use super::request::Parameters;
+use super::request::RequestParams;
 use super::{json, legacy};
-use rangekv_model_dynamo::command::Expressions;
-use rangekv_model_dynamo::expr::ast::{Condition, Update};
-use rangekv_model_dynamo::expr::path::Path;
+use rangekv_model_dynamo::command::OperationExpressions;
+use rangekv_model_dynamo::expr::ast::{Condition, ParsedUpdate};
+use rangekv_model_dynamo::expr::path::DocumentPath;
 use rangekv_model_dynamo::expr::{
     check_size, parse_condition, parse_projection, parse_update, ExpressionKind, Placeholders,
 };
@@ -19,19 +19,19 @@ const PLACEHOLDER_BYTES_MAX: usize = 255;
 #[derive(Default)]
 pub struct ParsedExpressions {
     /// As they are sent. A filter is sent as the condition; a key condition is not sent.
-    pub expressions: Expressions,
+    pub expressions: OperationExpressions,
     /// Condition or filter.
     pub condition: Option<Condition>,
     /// Which keys a `Query` visits.
     pub key_condition: Option<Condition>,
     /// What an `UpdateItem` changes.
-    pub update: Option<Update>,
+    pub update: Option<ParsedUpdate>,
     /// The attributes that are answered; `None` = all.
-    pub projection: Option<Vec<Path>>,
+    pub projection: Option<Vec<DocumentPath>>,
 }
 
 /// Reads the expressions of the kinds that an operation allows.
-pub fn read(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<ParsedExpressions> {
+pub fn read(request: &RequestParams<'_>, kinds: &[ExpressionKind]) -> Result<ParsedExpressions> {
     check_dialect(|name| request.has(name), kinds)?;
     let texts: Vec<(ExpressionKind, Option<&str>)> = kinds
         .iter()
@@ -165,7 +165,7 @@ fn check_placeholder(parameter: &str, mark: char, placeholder: &str) -> Result<(
 }
 
 /// Refuses an update that changes the key.
-pub fn check_update_keys(update: &Update, schema: &KeySchema) -> Result<()> {
+pub fn check_update_keys(update: &ParsedUpdate, schema: &KeySchema) -> Result<()> {
     for path in update.targets() {
         if let Some(key) = schema.find(&path.attribute) {
             return invalid_parameter(format!(

@@ -6,17 +6,17 @@
 //! - A request leaves the fast path only while nothing is written.
 
 use super::backend::{not_understood, Backend, RangeSelector};
-use super::capacity::{self, CapacityDetail, Units};
+use super::capacity::{self, CapacityDetail, ConsumedUnits};
 use super::error::Result;
 use super::request::check_table_name;
-use super::Caller;
+use super::CallerContext;
 use crate::api::batch;
+use crate::api::item_json;
+use crate::api::item_parser::read;
 use crate::api::items::{only, usable};
-use crate::api::items_read::read;
-use crate::api::items_text;
 use crate::api::pages::damaged;
 use rangekv_model_dynamo::command::{DynamoReply, ItemAction};
-use rangekv_model_dynamo::fast_path::{EncodedItem, PlainResult};
+use rangekv_model_dynamo::fast_path::{EncodedItem, FastPathResult};
 use rangekv_model_dynamo::value::ITEM_BYTES_MAX;
 use serde::de::{Deserializer, Error};
 use serde::Deserialize;
@@ -64,7 +64,7 @@ enum DeleteRequestBody {
     Key(EncodedItemField),
 }
 
-fn wanted<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<CapacityDetail, D::Error> {
+fn wanted<'de, D: Deserializer<'de>>(input: D) -> Result<CapacityDetail, D::Error> {
     CapacityDetail::named(Deserialize::deserialize(input)?)
         .ok_or_else(|| Error::custom("no such choice"))
 }
@@ -72,7 +72,7 @@ fn wanted<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<CapacityDe
 /// Answers a request if it is plain and valid. `None` = it must take the general path.
 pub async fn answer<B: Backend>(
     backend: &B,
-    caller: &Caller,
+    caller: &CallerContext,
     operation: &str,
     body: &[u8],
 ) -> Option<Result<String>> {
@@ -140,20 +140,20 @@ async fn single<B: Backend>(
     let mut text = Vec::with_capacity(2 * reply.len());
     text.push(b'{');
     let units = if read_only {
-        let Some(found) = PlainResult::read(&reply) else {
+        let Some(found) = FastPathResult::read(&reply) else {
             return Err(not_understood(&backend.decode(&reply, true)?));
         };
         if let Some(item) = found.item {
             text.extend_from_slice(br#""Item":"#);
-            items_text::write_one(&mut text, item).ok_or_else(damaged)?;
+            item_json::write_one(&mut text, item).ok_or_else(damaged)?;
             backend.reserve(text.capacity())?;
         }
         let bytes = found.old_bytes.into();
-        Units::of(capacity::read(bytes, request.consistent_read))
+        ConsumedUnits::of(capacity::read(bytes, request.consistent_read))
     } else {
         match backend.decode(&reply, false)? {
             DynamoReply::NeedsOtherRanges => return Ok(None),
-            reply => Units::of_write(&only(reply)?, 1.0),
+            reply => ConsumedUnits::of_write(&only(reply)?, 1.0),
         }
     };
     if let Some(capacity) = request.return_consumed_capacity.json(&record, &units) {

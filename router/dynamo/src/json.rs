@@ -137,28 +137,32 @@ fn set<T: Ord>(
 
 /// An item in a response.
 pub fn item_json(item: &Item) -> Json {
-    json!(ItemText(item))
+    json!(ItemSerializer(item))
 }
 
 /// An attribute value in a response.
 pub fn value_json(value: &DynamoValue) -> Json {
-    json!(ValueText(value))
+    json!(ValueSerializer(value))
 }
 
 /// Serializes an item to JSON without building a tree of it.
-pub struct ItemText<'a>(pub &'a Item);
+pub struct ItemSerializer<'a>(pub &'a Item);
 
-impl Serialize for ItemText<'_> {
-    fn serialize<S: Serializer>(&self, out: S) -> std::result::Result<S::Ok, S::Error> {
-        out.collect_map(self.0.iter().map(|(name, value)| (name, ValueText(value))))
+impl Serialize for ItemSerializer<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_map(
+            self.0
+                .iter()
+                .map(|(name, value)| (name, ValueSerializer(value))),
+        )
     }
 }
 
-/// Serializes a value, as [`ItemText`].
-struct ValueText<'a>(&'a DynamoValue);
+/// Serializes a value, as [`ItemSerializer`].
+struct ValueSerializer<'a>(&'a DynamoValue);
 
-impl Serialize for ValueText<'_> {
-    fn serialize<S: Serializer>(&self, out: S) -> std::result::Result<S::Ok, S::Error> {
+impl Serialize for ValueSerializer<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         let mut map = out.serialize_map(Some(1))?;
         map.serialize_key(self.0.type_name())?;
         match self.0 {
@@ -168,10 +172,10 @@ impl Serialize for ValueText<'_> {
             DynamoValue::Bool(b) => map.serialize_value(b)?,
             DynamoValue::Null => map.serialize_value(&true)?,
             DynamoValue::L(list) => {
-                let list: Vec<_> = list.iter().map(ValueText).collect();
+                let list: Vec<_> = list.iter().map(ValueSerializer).collect();
                 map.serialize_value(&list)?;
             }
-            DynamoValue::M(item) => map.serialize_value(&ItemText(item))?,
+            DynamoValue::M(item) => map.serialize_value(&ItemSerializer(item))?,
             DynamoValue::Ss(set) => map.serialize_value(set)?,
             DynamoValue::Ns(set) => {
                 let set: Vec<_> = set.iter().map(Number::to_string).collect();
@@ -274,7 +278,10 @@ mod tests {
             let json: Json = serde_json::from_str(text).unwrap();
             let value = attribute(&json).unwrap();
             assert_eq!(value_json(&value), json, "{text}");
-            assert_eq!(serde_json::to_string(&ValueText(&value)).unwrap(), text);
+            assert_eq!(
+                serde_json::to_string(&ValueSerializer(&value)).unwrap(),
+                text
+            );
         }
     }
 

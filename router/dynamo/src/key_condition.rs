@@ -133,24 +133,21 @@ fn unsupported() -> DynamoError {
 }
 
 fn flatten<'a>(condition: &'a Condition, parts: &mut Vec<&'a Condition>) -> Result<()> {
-    match condition {
-        Condition::And(a, b) => {
-            flatten(a, parts)?;
-            flatten(b, parts)
-        }
-        Condition::Or(..) => Err(operator("OR")),
-        Condition::Not(..) => Err(operator("NOT")),
-        Condition::In(..) => Err(operator("IN")),
-        Condition::Compare(Comparator::Ne, ..) => Err(operator("<>")),
-        Condition::Contains(..) => Err(operator("contains")),
-        Condition::Exists(..) => Err(operator("attribute_exists")),
-        Condition::NotExists(..) => Err(operator("attribute_not_exists")),
-        Condition::Type(..) => Err(operator("attribute_type")),
+    Err(operator(match condition {
+        Condition::And(a, b) => return flatten(a, parts).and_then(|()| flatten(b, parts)),
+        Condition::Or(..) => "OR",
+        Condition::Not(..) => "NOT",
+        Condition::In(..) => "IN",
+        Condition::Compare(Comparator::Ne, ..) => "<>",
+        Condition::Contains(..) => "contains",
+        Condition::Exists(..) => "attribute_exists",
+        Condition::NotExists(..) => "attribute_not_exists",
+        Condition::Type(..) => "attribute_type",
         part => {
             parts.push(part);
-            Ok(())
+            return Ok(());
         }
-    }
+    }))
 }
 
 fn operator(name: &str) -> DynamoError {

@@ -6,9 +6,10 @@
 
 use super::error::{invalid_parameter, Result};
 use super::json;
-use super::request::{empty, Parameters};
+use super::request::{empty, RequestParams};
 use rangekv_model_dynamo::expr::{ExpressionKind, Placeholders};
 use rangekv_model_dynamo::value::{DynamoValue, TYPE_NAMES};
+use serde_json::{Map, Value as Json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Most conditions of one parameter: as many as an expression may have operators ("Service,
@@ -45,7 +46,7 @@ pub fn parameters(kinds: &[ExpressionKind]) -> Vec<&'static str> {
 /// The expressions that stand for the older parameters of `request`, by [`ExpressionKind::name`], and their placeholders. The
 /// client's own placeholders may have the same names, so the two sets must be kept apart.
 pub fn translate(
-    request: &Parameters<'_>,
+    request: &RequestParams<'_>,
     kinds: &[ExpressionKind],
 ) -> Result<(BTreeMap<&'static str, String>, Placeholders)> {
     let (mut texts, mut writer) = (BTreeMap::new(), LegacyTranslator::default());
@@ -72,14 +73,7 @@ pub fn translate(
             ExpressionKind::Update => match request.object(parameter)? {
                 None => continue,
                 Some(updates) if updates.is_empty() => continue,
-                Some(updates) => {
-                    let mut sections = UpdateSections::default();
-                    for (name, update) in updates {
-                        json::check_name(name)?;
-                        writer.update(name, Parameters::of(update)?, &mut sections)?;
-                    }
-                    sections.text()
-                }
+                Some(updates) => writer.updates(updates)?,
             },
             ExpressionKind::Condition | ExpressionKind::Filter | ExpressionKind::KeyCondition => {
                 let Some(conditions) = request.object(parameter)?.filter(|c| !c.is_empty()) else {
@@ -100,7 +94,7 @@ pub fn translate(
                     if !(name.is_empty() && *kind == ExpressionKind::Filter) {
                         json::check_name(name)?;
                     }
-                    let condition = Parameters::of(condition)?;
+                    let condition = RequestParams::of(condition)?;
                     parts.push(match kind {
                         ExpressionKind::Condition => writer.expected(name, condition)?,
                         _ => writer.comparison(name, condition)?,
@@ -119,28 +113,6 @@ pub fn translate(
         _ => return Ok((texts, writer.placeholders)),
     };
     invalid_parameter(format!("ConditionalOperator {why}"))
-}
-
-#[derive(Default)]
-struct UpdateSections {
-    set: Vec<String>,
-    remove: Vec<String>,
-    add: Vec<String>,
-    delete: Vec<String>,
-}
-
-impl UpdateSections {
-    fn text(&self) -> String {
-        let sections = [
-            ("SET", &self.set),
-            ("REMOVE", &self.remove),
-            ("ADD", &self.add),
-            ("DELETE", &self.delete),
-        ];
-        let written = sections.iter().filter(|(_, clauses)| !clauses.is_empty());
-        let written = written.map(|(name, clauses)| format!("{name} {}", clauses.join(", ")));
-        written.collect::<Vec<_>>().join(" ")
-    }
 }
 
 #[derive(Default)]
@@ -164,52 +136,51 @@ impl LegacyTranslator {
         placeholder
     }
 
-    fn update(
-        &mut self,
-        name: &str,
-        update: Parameters<'_>,
-        sections: &mut UpdateSections,
-    ) -> Result<()> {
+    /// The update expression for `AttributeUpdates`.
+    fn updates(&mut self, updates: &Map<String, Json>) -> Result<String> {
+        let mut clauses = Vec::new();
+        for (name, update) in updates {
+            json::check_name(name)?;
+            clauses.push(self.update(name, RequestParams::of(update)?)?);
+        }
+        let section = |name: &&str| {
+            let own = Vec::from_iter(clauses.iter().filter(|it| it.0 == *name).map(|it| &*it.1));
+            (!own.is_empty()).then(|| format!("{name} {}", own.join(", ")))
+        };
+        let sections = ["SET", "REMOVE", "ADD", "DELETE"].iter();
+        Ok(Vec::from_iter(sections.filter_map(section)).join(" "))
+    }
+
+    /// The section and the clause for one member of `AttributeUpdates`.
+    fn update(&mut self, name: &str, update: RequestParams<'_>) -> Result<(&'static str, String)> {
         let action = update.choice("Action", &["PUT", "ADD", "DELETE"])?;
         let value = update.get("Value").map(json::attribute).transpose()?;
         let attribute = self.name(name.to_owned());
+        let is_addend = |it: &DynamoValue| action == "ADD" && matches!(it, DynamoValue::N(_));
         match (action, value) {
-            ("DELETE", None) => sections.remove.push(attribute),
-            (_, None) => {
-                return invalid_parameter(
-                    "Only DELETE action is allowed when no attribute value is specified",
-                )
-            }
-            ("PUT", Some(value)) => {
-                let value = self.value(value);
-                sections.set.push(format!("{attribute} = {value}"));
-            }
+            ("DELETE", None) => Ok(("REMOVE", attribute)),
+            (_, None) => invalid_parameter(
+                "Only DELETE action is allowed when no attribute value is specified",
+            ),
+            ("PUT", Some(value)) => Ok(("SET", format!("{attribute} = {}", self.value(value)))),
             ("ADD", Some(DynamoValue::L(list))) => {
                 let list = self.value(DynamoValue::L(list));
                 let empty = self.value(DynamoValue::L(Vec::new()));
                 let new = format!("list_append(if_not_exists({attribute}, {empty}), {list})");
-                sections.set.push(format!("{attribute} = {new}"));
+                Ok(("SET", format!("{attribute} = {new}")))
             }
-            ("ADD", Some(value)) if value.is_set() || matches!(value, DynamoValue::N(_)) => {
-                let value = self.value(value);
-                sections.add.push(format!("{attribute} {value}"));
+            (_, Some(value)) if value.is_set() || is_addend(&value) => {
+                Ok((action, format!("{attribute} {}", self.value(value))))
             }
-            ("DELETE", Some(value)) if value.is_set() => {
-                let value = self.value(value);
-                sections.delete.push(format!("{attribute} {value}"));
-            }
-            (action, Some(value)) => {
-                return invalid_parameter(format!(
-                    "{action} action is not supported for the type {}",
-                    value.type_name()
-                ))
-            }
+            (_, Some(value)) => invalid_parameter(format!(
+                "{action} action is not supported for the type {}",
+                value.type_name()
+            )),
         }
-        Ok(())
     }
 
     /// A member of `Expected`: with `Value` and `Exists`, or a comparison.
-    fn expected(&mut self, name: &str, condition: Parameters<'_>) -> Result<String> {
+    fn expected(&mut self, name: &str, condition: RequestParams<'_>) -> Result<String> {
         if condition.has("ComparisonOperator") {
             if condition.has("Value") && condition.has("AttributeValueList") {
                 return invalid_parameter(format!(
@@ -244,7 +215,7 @@ impl LegacyTranslator {
         }
     }
 
-    fn comparison(&mut self, name: &str, condition: Parameters<'_>) -> Result<String> {
+    fn comparison(&mut self, name: &str, condition: RequestParams<'_>) -> Result<String> {
         const OPERATORS: [&str; 13] = [
             "EQ",
             "NE",

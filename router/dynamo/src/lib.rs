@@ -33,10 +33,10 @@ mod unsupported;
 
 use api::{backups, batch, items, pages, tables, tags, transact};
 use backend::Backend;
-use error::DynamoError;
+use error::{DynamoError, Result};
 use rangekv_model_dynamo::command::ItemAction;
 pub(crate) use rangekv_model_dynamo::expr::ExpressionKind;
-use request::Parameters;
+use request::RequestParams;
 use serde_json::Value as Json;
 
 pub use api::backups::needs as needs_backup;
@@ -52,7 +52,7 @@ pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// The origin of a request, as far as answers depend on it.
 #[derive(Clone, Debug)]
-pub struct Caller {
+pub struct CallerContext {
     /// Taken from the request's signature; shown in ARNs.
     pub region: String,
     /// `Host` header.
@@ -121,10 +121,10 @@ pub fn target_of(operation: &str) -> &'static str {
 /// Answers one request: the body of the response.
 pub async fn answer<B: Backend>(
     backend: &B,
-    caller: &Caller,
+    caller: &CallerContext,
     target: &str,
     body: &[u8],
-) -> Result<String, DynamoError> {
+) -> Result<String> {
     let prefix = target_of(target.rsplit('.').next().unwrap_or_default());
     let operation = target.strip_prefix(prefix).unwrap_or_default();
     if !OPERATIONS.contains(&operation) {
@@ -139,15 +139,15 @@ pub async fn answer<B: Backend>(
 
 async fn answer_generally<B: Backend>(
     backend: &B,
-    caller: &Caller,
+    caller: &CallerContext,
     operation: &str,
     body: &[u8],
-) -> Result<String, DynamoError> {
+) -> Result<String> {
     let mut json: Json = serde_json::from_slice(body)
         .map_err(|e| DynamoError::serialization(format!("the body is not JSON: {e}")))?;
     // A request that is repeated with its members in another order must match its token.
     json.sort_all_objects();
-    let request = Parameters::of(&json)?;
+    let request = RequestParams::of(&json)?;
     if let Some(access) = &caller.access {
         access.check_request(&caller.region, operation, &request)?;
     }
@@ -170,10 +170,10 @@ async fn answer_generally<B: Backend>(
 
 async fn answer_other<B: Backend>(
     backend: &B,
-    caller: &Caller,
+    caller: &CallerContext,
     operation: &str,
-    request: Parameters<'_>,
-) -> Result<Json, DynamoError> {
+    request: RequestParams<'_>,
+) -> Result<Json> {
     match operation {
         "BatchGetItem" => batch::get(backend, request).await,
         "TransactGetItems" => transact::get(backend, request).await,

@@ -8,9 +8,9 @@ use super::{encryption, throughput, transfers};
 use crate::backend::Backend;
 use crate::error::{invalid, DynamoError, Exception, Result};
 use crate::indexes::define;
-use crate::request::{check_table_name, constraint, Parameters};
+use crate::request::{check_table_name, constraint, RequestParams};
 use crate::table::{self, describe, seconds};
-use crate::{table_maintenance, unsupported, Caller};
+use crate::{table_maintenance, unsupported, CallerContext};
 use rangekv_model_dynamo::restore_record::{copy_of, is_loading};
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
@@ -69,7 +69,7 @@ async fn stored<B: Backend>(backend: &B, name: &str) -> Result<(TableRecord, u64
 }
 
 /// A time, in milliseconds since the Unix epoch.
-pub(super) fn read_time(request: &Parameters<'_>, name: &str) -> Result<Option<u64>> {
+pub(super) fn read_time(request: &RequestParams<'_>, name: &str) -> Result<Option<u64>> {
     let ms = |time: &Json| match time.as_f64() {
         Some(seconds) => Ok((seconds * 1e3).round() as u64),
         None => Err(DynamoError::serialization(format!(
@@ -98,7 +98,7 @@ fn arn(table: &str, id: &str, region: &str) -> String {
 }
 
 /// The backup that the parameter `BackupArn` names.
-async fn named<B: Backend>(backend: &B, request: &Parameters<'_>) -> Result<TableBackup> {
+async fn named<B: Backend>(backend: &B, request: &RequestParams<'_>) -> Result<TableBackup> {
     let arn = request.required_text("BackupArn")?;
     let (table, id) = parse_arn(arn)?;
     let mut all = backend.table_backups().await?.into_iter();
@@ -166,8 +166,8 @@ fn description(backup: &TableBackup, region: &str) -> Json {
 /// CreateBackup. It answers when the table's state is in the archive, because callers begin their risky change right away.
 pub async fn create<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let table = request.table_name()?;
     let name = request.required_text("BackupName")?;
@@ -200,8 +200,8 @@ pub async fn create<B: Backend>(
 /// DescribeBackup.
 pub async fn describe_backup<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let backup = named(backend, &request).await?;
     Ok(description(&backup, &caller.region))
@@ -210,8 +210,8 @@ pub async fn describe_backup<B: Backend>(
 /// ListBackups, oldest first.
 pub async fn list<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let table = request.optional_table_name("TableName")?;
     let limit = request.bounded("Limit", 1, 100)?.unwrap_or(100) as usize;
@@ -252,8 +252,8 @@ pub fn needs(table: &TableRecord, backup: &TableBackup) -> bool {
 /// DeleteBackup.
 pub async fn delete<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     // A record changes at most twice before it is deleted.
     loop {
@@ -301,14 +301,17 @@ async fn recovery<B: Backend>(backend: &B, record: &TableRecord) -> Result<Json>
 }
 
 /// DescribeContinuousBackups.
-pub async fn describe_recovery<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn describe_recovery<B: Backend>(
+    backend: &B,
+    request: RequestParams<'_>,
+) -> Result<Json> {
     let name = request.table_name()?;
     let record = latest(backend, name).await?;
     recovery(backend, &record.ok_or_else(|| table_not_found(name))?).await
 }
 
 /// UpdateContinuousBackups.
-pub async fn update_recovery<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn update_recovery<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     const SPECIFICATION: &str = "PointInTimeRecoverySpecification";
     const ENABLED: &str = "PointInTimeRecoveryEnabled";
     let name = request.table_name()?;
@@ -334,14 +337,14 @@ pub async fn update_recovery<B: Backend>(backend: &B, request: Parameters<'_>) -
 /// The record of the table that a restore of `source` asks for.
 async fn target<B: Backend>(
     backend: &B,
-    request: &Parameters<'_>,
+    request: &RequestParams<'_>,
     source: &TableRecord,
 ) -> Result<TableRecord> {
     let given = OVERRIDES
         .iter()
         .filter_map(|(name, usual)| Some(((*usual).to_owned(), request.get(name)?.clone())));
     let overrides = Json::Object(given.collect::<Map<_, _>>());
-    let overrides = Parameters::of(&overrides)?;
+    let overrides = RequestParams::of(&overrides)?;
     unsupported::check_table(&overrides)?;
     let name = request.table_name_in("TargetTableName")?;
     let mut record = copy_of(source, name, backend.uuid(), backend.now_ms());
@@ -379,15 +382,15 @@ pub(super) async fn give_up<B: Backend>(
     Ok(())
 }
 
-fn restoring(record: &TableRecord, caller: &Caller) -> Json {
+fn restoring(record: &TableRecord, caller: &CallerContext) -> Json {
     json!({ "TableDescription": describe(record, &caller.region, |_| (0, 0)) })
 }
 
 /// RestoreTableFromBackup.
 pub async fn restore_backup<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     request.table_name_in("TargetTableName")?;
     let backup = named(backend, &request).await?;
@@ -407,7 +410,7 @@ pub async fn restore_backup<B: Backend>(
 }
 
 /// The parameter of RestoreTableToPointInTime that names its source.
-pub fn source_parameter(request: &Parameters<'_>) -> &'static str {
+pub fn source_parameter(request: &RequestParams<'_>) -> &'static str {
     if request.has("SourceTableArn") {
         "SourceTableArn"
     } else {
@@ -418,8 +421,8 @@ pub fn source_parameter(request: &Parameters<'_>) -> &'static str {
 /// RestoreTableToPointInTime. As in DynamoDB, the new table has the present settings of its source.
 pub async fn restore_time<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     request.table_name_in("TargetTableName")?;
     let name = request.table_name_in(source_parameter(&request))?;

@@ -5,12 +5,12 @@
 
 use super::items::{about, check_size, key_of, usable};
 use crate::backend::{not_understood, Backend, RangeSelector};
-use crate::capacity::{self, CapacityDetail, Units};
+use crate::capacity::{self, CapacityDetail, ConsumedUnits};
 use crate::cross_range;
 use crate::error::{invalid, DynamoError, Exception, Result};
 use crate::indexes;
 use crate::json::{self, item_json};
-use crate::request::{check_table_name, empty, table_of_arn, Parameters};
+use crate::request::{check_table_name, empty, table_of_arn, RequestParams};
 use crate::table::{check_key, plan, NOT_THE_SCHEMA};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -49,11 +49,11 @@ impl BatchItem {
 }
 
 /// BatchGetItem.
-pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn get<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let wanted = CapacityDetail::of(&request)?;
     let tables = tables_of(&request)?;
     let kinds = [crate::ExpressionKind::Projection];
-    let bodies = tables.values().map(Parameters::of);
+    let bodies = tables.values().map(RequestParams::of);
     let bodies = bodies.collect::<Result<Vec<_>>>()?;
     crate::expressions::check_dialect(|name| bodies.iter().any(|body| body.has(name)), &kinds)?;
     let mut drafts = Vec::new();
@@ -93,7 +93,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     }
     let (done, left) = run(backend, &parts, true).await?;
     let mut responses = Map::new();
-    let mut units = vec![Units::default(); drafts.len()];
+    let mut units = vec![ConsumedUnits::default(); drafts.len()];
     let mut bytes = 0;
     let mut unprocessed = left;
     for (name, ..) in &drafts {
@@ -130,7 +130,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
 }
 
 /// BatchWriteItem.
-pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn write<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let wanted = CapacityDetail::of(&request)?;
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
     let tables = tables_of(&request)?;
@@ -138,7 +138,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
     for (name, list) in tables {
         let mut writes = Vec::with_capacity(WRITES_MAX);
         for one in json::array(list)? {
-            let one = Parameters::of(one)?;
+            let one = RequestParams::of(one)?;
             let (verb, body, member) =
                 match (one.nested("PutRequest")?, one.nested("DeleteRequest")?) {
                     (Some(body), None) => (ItemAction::Put, body, "Item"),
@@ -201,10 +201,10 @@ pub async fn write_all<B: Backend>(
         }
     }
     let (done, left) = run(backend, &parts, false).await?;
-    let mut units = vec![Units::default(); names.len()];
+    let mut units = vec![ConsumedUnits::default(); names.len()];
     let mut response = json!({});
     for (part, done) in done {
-        units[part.table].add(Units::of_write(&done, 1.0));
+        units[part.table].add(ConsumedUnits::of_write(&done, 1.0));
         if metrics {
             let item = part.operation().item;
             indexes::add_collection(backend, &records[part.table], &item, &mut response);
@@ -226,7 +226,7 @@ pub async fn write_all<B: Backend>(
     Ok(response)
 }
 
-fn tables_of<'a>(request: &Parameters<'a>) -> Result<&'a Map<String, Json>> {
+fn tables_of<'a>(request: &RequestParams<'a>) -> Result<&'a Map<String, Json>> {
     let tables = json::object(request.required("RequestItems")?)?;
     if tables.is_empty() {
         return Err(empty("{}", "RequestItems"));
@@ -322,7 +322,7 @@ fn add_capacity(
     response: &mut Json,
     wanted: CapacityDetail,
     records: &[Arc<TableRecord>],
-    units: &[Units],
+    units: &[ConsumedUnits],
 ) {
     if wanted != CapacityDetail::None {
         let tables = records.iter().zip(units);

@@ -5,12 +5,12 @@
 
 use crate::backend::Backend;
 use crate::error::{invalid_parameter, Result};
-use crate::request::Parameters;
+use crate::request::RequestParams;
 
 /// Whether the request turns encryption on or off; `None` = it does not say. Fails if the cluster can't give what it asks for.
 pub(crate) async fn read<B: Backend>(
     backend: &B,
-    request: &Parameters<'_>,
+    request: &RequestParams<'_>,
 ) -> Result<Option<bool>> {
     let Some(wanted) = request.nested("SSESpecification")? else {
         return Ok(None);

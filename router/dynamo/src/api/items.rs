@@ -1,19 +1,19 @@
 //! PutItem, GetItem, UpdateItem, DeleteItem.
 
 use crate::backend::{not_understood, try_in_range, Backend, RangeSelector};
-use crate::capacity::{self, CapacityDetail, Units};
+use crate::capacity::{self, CapacityDetail, ConsumedUnits};
 use crate::cross_range;
 use crate::error::{invalid, DynamoError, Exception, Result};
 use crate::expressions::{self, check_update_keys, ParsedExpressions};
 use crate::indexes;
-use crate::json::{self, body, item_json, ItemText};
-use crate::request::Parameters;
+use crate::json::{self, body, item_json, ItemSerializer};
+use crate::request::RequestParams;
 use crate::table::{self, check_key};
 use rangekv_model_dynamo::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
     TableInfo,
 };
-use rangekv_model_dynamo::expr::path::{project, Path};
+use rangekv_model_dynamo::expr::path::{project, DocumentPath};
 use rangekv_model_dynamo::expr::ExpressionKind;
 use rangekv_model_dynamo::value::{item_size, Item, ITEM_BYTES_MAX};
 use rangekv_proto::internal::TableRecord;
@@ -23,7 +23,7 @@ use serde_json::{json, Value as Json};
 use std::sync::Arc;
 
 /// An operation on one item, read from a request and not yet checked against its table.
-pub struct UncheckedOperation {
+pub struct UncheckedItemRequest {
     /// The table's name.
     pub table: String,
     /// What to do.
@@ -39,9 +39,9 @@ pub struct UncheckedOperation {
 /// The choices of `ReturnValues`. Each names the item before or after the write: all of it, or its updated attributes.
 const RETURN_VALUES: [&str; 5] = ["NONE", "ALL_OLD", "UPDATED_OLD", "ALL_NEW", "UPDATED_NEW"];
 
-impl UncheckedOperation {
+impl UncheckedItemRequest {
     /// Reads an operation from `request`; `body` is the parameter that has the key or item.
-    pub fn read(request: &Parameters<'_>, verb: ItemAction) -> Result<UncheckedOperation> {
+    pub fn read(request: &RequestParams<'_>, verb: ItemAction) -> Result<UncheckedItemRequest> {
         let table = request.table_name()?.to_owned();
         let (body, kinds): (_, &[ExpressionKind]) = match verb {
             ItemAction::Get => ("Key", &[ExpressionKind::Projection]),
@@ -56,7 +56,7 @@ impl UncheckedOperation {
         let item = json::item(request.required(body)?)?;
         let parsed = expressions::read(request, kinds)?;
         check_size(verb, &item)?;
-        Ok(UncheckedOperation {
+        Ok(UncheckedItemRequest {
             table,
             verb,
             item,
@@ -104,16 +104,16 @@ pub fn key_of(operation: &ItemOperation) -> bytes::Bytes {
 }
 
 /// GetItem.
-pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
+pub async fn get<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<String> {
     let wanted = CapacityDetail::of(&request)?;
     let consistent = request.flag("ConsistentRead")?;
-    let mut draft = UncheckedOperation::read(&request, ItemAction::Get)?;
+    let mut draft = UncheckedItemRequest::read(&request, ItemAction::Get)?;
     let (record, model) = usable(backend, &draft.table).await?;
     let done = one(backend, draft.take_operation(&model)?).await?;
     let units = capacity::read(done.old_bytes.into(), consistent);
     body(&GetItemAnswer {
-        item: done.old.as_ref().map(ItemText),
-        consumed_capacity: wanted.json(&record, &Units::of(units)),
+        item: done.old.as_ref().map(ItemSerializer),
+        consumed_capacity: wanted.json(&record, &ConsumedUnits::of(units)),
     })
 }
 
@@ -122,7 +122,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Str
 #[serde(rename_all = "PascalCase")]
 struct GetItemAnswer<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
-    item: Option<ItemText<'a>>,
+    item: Option<ItemSerializer<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     consumed_capacity: Option<Json>,
 }
@@ -130,7 +130,7 @@ struct GetItemAnswer<'a> {
 /// PutItem, UpdateItem, DeleteItem.
 pub async fn write<B: Backend>(
     backend: &B,
-    request: Parameters<'_>,
+    request: RequestParams<'_>,
     verb: ItemAction,
 ) -> Result<Json> {
     let wanted = CapacityDetail::of(&request)?;
@@ -139,7 +139,7 @@ pub async fn write<B: Backend>(
     if verb != ItemAction::Update && !matches!(returned, "NONE" | "ALL_OLD") {
         return invalid("Return values set to invalid value");
     }
-    let mut draft = UncheckedOperation::read(&request, verb)?;
+    let mut draft = UncheckedItemRequest::read(&request, verb)?;
     let (record, model) = usable(backend, &draft.table).await?;
     let mut operation = draft.take_operation(&model)?;
     let key = metrics.then(|| model.schema.key_in(&operation.item));
@@ -150,12 +150,10 @@ pub async fn write<B: Backend>(
     } else {
         one(backend, operation).await?
     };
-    let units = Units::of_write(&done, 1.0);
+    let units = ConsumedUnits::of_write(&done, 1.0);
     let mut response = json!({});
-    let targets: Vec<Path> = match &draft.parsed.update {
-        Some(update) => update.targets().cloned().collect(),
-        None => Vec::new(),
-    };
+    let updates = draft.parsed.update.iter();
+    let targets: Vec<DocumentPath> = updates.flat_map(|it| it.targets().cloned()).collect();
     let attributes = match returned {
         "ALL_OLD" => done.old,
         "ALL_NEW" => done.new,

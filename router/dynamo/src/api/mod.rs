@@ -3,9 +3,9 @@
 pub(crate) mod backups;
 pub(crate) mod batch;
 pub(crate) mod encryption;
+pub(crate) mod item_json;
+pub(crate) mod item_parser;
 pub(crate) mod items;
-pub(crate) mod items_read;
-pub(crate) mod items_text;
 pub(crate) mod pages;
 pub(crate) mod tables;
 pub(crate) mod tags;

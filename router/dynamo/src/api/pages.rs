@@ -1,21 +1,21 @@
 //! Query and Scan: both read the ranges of a table or an index, in pages.
 
+use super::item_json;
 use super::items::usable;
-use super::items_text;
 use crate::backend::{next_page, Backend};
-use crate::capacity::{self, CapacityDetail, Units};
+use crate::capacity::{self, CapacityDetail, ConsumedUnits};
 use crate::error::{invalid, invalid_parameter, DynamoError, Result};
 use crate::expressions::{self, ParsedExpressions};
 use crate::indexes;
-use crate::json::{body, ItemText};
+use crate::json::{body, ItemSerializer};
 use crate::key_condition::{self, KeyBounds};
-use crate::request::{check_table_name, Parameters};
+use crate::request::{check_table_name, RequestParams};
 use crate::table::{check_key, NOT_THE_SCHEMA};
 use bytes::Bytes;
-use rangekv_model_dynamo::command::{PageRequest, PageResult, TableInfo};
+use rangekv_model_dynamo::command::{ScanPageRequest, ScanPageResult, TableInfo};
 use rangekv_model_dynamo::expr::ast::Condition;
 use rangekv_model_dynamo::expr::ExpressionKind;
-use rangekv_model_dynamo::index::Index;
+use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::KeyAttribute;
 use rangekv_model_dynamo::value::Item;
@@ -42,7 +42,7 @@ const SELECT_CHOICES: [&str; 4] = [
 const INVALID_START: &str = "The provided starting key is invalid";
 
 /// `Query`: a page of the items with one partition key.
-pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
+pub async fn query<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<String> {
     let options = PageOptions::read(&request)?;
     let kinds = [
         ExpressionKind::KeyCondition,
@@ -80,7 +80,7 @@ pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<S
 }
 
 /// Scan, or one segment of it.
-pub async fn scan<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
+pub async fn scan<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<String> {
     let options = PageOptions::read(&request)?;
     let segment = segment(&request)?;
     let kinds = [ExpressionKind::Filter, ExpressionKind::Projection];
@@ -119,7 +119,7 @@ fn uses(expression: &Option<String>, placeholder: &str) -> bool {
 struct PageSource {
     record: Arc<TableRecord>,
     table: TableInfo,
-    index: Option<Index>,
+    index: Option<SecondaryIndex>,
     /// Whether the request wants attributes that the index lacks.
     fetches: bool,
 }
@@ -140,7 +140,7 @@ impl PageSource {
 
     /// The attributes of a stored key, in their order there. `LastEvaluatedKey` has these.
     fn stored(&self) -> impl Iterator<Item = &KeyAttribute> {
-        let own = self.index.iter().flat_map(Index::attributes);
+        let own = self.index.iter().flat_map(SecondaryIndex::attributes);
         own.chain(self.table.schema.attributes())
     }
 
@@ -204,7 +204,7 @@ struct PageOptions {
 }
 
 impl PageOptions {
-    fn read(request: &Parameters<'_>) -> Result<PageOptions> {
+    fn read(request: &RequestParams<'_>) -> Result<PageOptions> {
         let table = request.table_name()?.to_owned();
         let index = request.parsed("IndexName", check_table_name)?;
         let limit = request.bounded("Limit", 1, i32::MAX.into())?;
@@ -286,7 +286,7 @@ impl PageOptions {
         parsed: ParsedExpressions,
     ) -> Result<String> {
         let count_only = self.select == Some("COUNT");
-        let page = PageRequest {
+        let page = ScanPageRequest {
             table: source.table.clone(),
             start: bounds.start.clone(),
             end: bounds.end.clone(),
@@ -304,8 +304,8 @@ impl PageOptions {
         };
         let read = |bytes: u32| capacity::read(bytes.into(), self.consistent);
         let units = match &source.index {
-            None => Units::of(read(found.bytes)),
-            Some(index) => Units {
+            None => ConsumedUnits::of(read(found.bytes)),
+            Some(index) => ConsumedUnits {
                 table: fetched.iter().fold(0.0, |sum, bytes| sum + read(*bytes)),
                 indexes: [(index.id, read(found.bytes))].into(),
             },
@@ -316,17 +316,17 @@ impl PageOptions {
         let last = found.stopped_at.as_ref();
         let last = last.filter(|key| !is_last(&bounds, key, reverse));
         let last = last.map(decode).transpose()?;
-        let summary = body(&PageSummary {
+        let summary = body(&PageMetadata {
             count: found.count,
             scanned_count: found.scanned,
-            last_evaluated_key: last.as_ref().map(ItemText),
+            last_evaluated_key: last.as_ref().map(ItemSerializer),
             consumed_capacity: self.wanted.json(&source.record, &units),
         })?;
         if count_only {
             return Ok(summary);
         }
         let mut text = br#"{"Items":"#.to_vec();
-        items_text::write(&mut text, &found.items).ok_or_else(damaged)?;
+        item_json::write(&mut text, &found.items).ok_or_else(damaged)?;
         text.push(b',');
         text.extend_from_slice(&summary.as_bytes()[1..]);
         String::from_utf8(text).map_err(|_| damaged())
@@ -341,16 +341,16 @@ pub fn damaged() -> DynamoError {
 /// The answer to a Query or Scan, except for its items.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct PageSummary<'a> {
+struct PageMetadata<'a> {
     count: u32,
     scanned_count: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
-    last_evaluated_key: Option<ItemText<'a>>,
+    last_evaluated_key: Option<ItemSerializer<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     consumed_capacity: Option<Json>,
 }
 
-fn segment(request: &Parameters<'_>) -> Result<Option<(u32, u32)>> {
+fn segment(request: &RequestParams<'_>) -> Result<Option<(u32, u32)>> {
     let segment = request.bounded("Segment", 0, SEGMENTS_MAX - 1)?;
     let total = request.bounded("TotalSegments", 1, SEGMENTS_MAX)?;
     let why = match (segment, total) {
@@ -382,8 +382,11 @@ fn is_last(bounds: &Range<Bytes>, key: &Bytes, reverse: bool) -> bool {
 }
 
 /// Scans as many ranges as one page takes.
-pub async fn scan_ranges<B: Backend>(backend: &B, mut left: PageRequest) -> Result<PageResult> {
-    let mut all = PageResult::default();
+pub async fn scan_ranges<B: Backend>(
+    backend: &B,
+    mut left: ScanPageRequest,
+) -> Result<ScanPageResult> {
+    let mut all = ScanPageResult::default();
     let mut ranges = each_range(left.start.clone()..left.end.clone());
     while let Some(found) = next_page(backend, &mut ranges, &left).await? {
         all.count += found.count;

@@ -5,9 +5,9 @@ use crate::backend::Backend;
 use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result};
 use crate::indexes::define;
 use crate::json;
-use crate::request::{check_attribute_name, check_table_name, missing, Parameters};
+use crate::request::{check_attribute_name, check_table_name, missing, RequestParams};
 use crate::table::{describe, table_not_found};
-use crate::{streams, table_maintenance, Caller};
+use crate::{streams, table_maintenance, CallerContext};
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::TableRecord;
@@ -27,7 +27,7 @@ const NOT_AFTER_DELETION: [&str; 5] = [
 ];
 
 /// The record of the table that a CreateTable asks for at the time `now`, ms since the Unix epoch. The catalog gives it ids.
-pub fn define_table(request: &Parameters<'_>, uuid: String, now: u64) -> Result<TableRecord> {
+pub fn define_table(request: &RequestParams<'_>, uuid: String, now: u64) -> Result<TableRecord> {
     let name = request.table_name()?;
     crate::unsupported::check_table(request)?;
     let mut record = TableRecord {
@@ -55,8 +55,8 @@ pub fn define_table(request: &Parameters<'_>, uuid: String, now: u64) -> Result<
 /// CreateTable.
 pub async fn create<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let mut record = define_table(&request, backend.uuid(), backend.now_ms())?;
     record.sse_enabled = encryption::read(backend, &request).await? == Some(true);
@@ -113,7 +113,7 @@ async fn published<B: Backend>(backend: &B, record: TableRecord) -> TableRecord 
 
 /// Reads `BillingMode` and `ProvisionedThroughput`. `create`: the table has neither yet.
 pub(crate) fn read_billing(
-    request: &Parameters<'_>,
+    request: &RequestParams<'_>,
     record: &mut TableRecord,
     create: bool,
 ) -> Result<()> {
@@ -151,7 +151,7 @@ pub(crate) fn read_billing(
 }
 
 /// The units for reading and writing in a `ProvisionedThroughput`.
-pub(crate) fn read_units(throughput: &Parameters<'_>) -> Result<(u64, u64)> {
+pub(crate) fn read_units(throughput: &RequestParams<'_>) -> Result<(u64, u64)> {
     let units = |name: &str| {
         let units = throughput.bounded(name, 1, 1_000_000_000_000)?;
         units.map(|it| it as u64).ok_or_else(|| missing(name))
@@ -162,8 +162,8 @@ pub(crate) fn read_units(throughput: &Parameters<'_>) -> Result<(u64, u64)> {
 /// DescribeTable.
 pub async fn describe_table<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let record = existing(backend, request.table_name()?).await?;
     let size = |id| backend.table_size(&record, id);
@@ -185,7 +185,7 @@ pub(crate) async fn latest<B: Backend>(backend: &B, name: &str) -> Result<Option
 }
 
 /// ListTables.
-pub async fn list<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn list<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let limit = request.bounded("Limit", 1, 100)?.unwrap_or(100) as usize;
     let after = request.parsed("ExclusiveStartTableName", check_table_name)?;
     let tables = backend.tables().await?;
@@ -204,8 +204,8 @@ pub async fn list<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Js
 /// DeleteTable.
 pub async fn delete<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let name = request.table_name()?;
     let record = change(backend, name, || table_not_found(name), |record| {
@@ -246,8 +246,8 @@ fn check_not_loading(record: &TableRecord) -> Result<()> {
 /// UpdateTable.
 pub async fn update_table<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let name = request.table_name()?;
     crate::unsupported::check_table(&request)?;
@@ -267,7 +267,7 @@ pub async fn update_table<B: Backend>(
 }
 
 /// Refuses an UpdateTable that changes nothing, or things that DynamoDB does not change in one request.
-fn check_combination(request: &Parameters<'_>) -> Result<()> {
+fn check_combination(request: &RequestParams<'_>) -> Result<()> {
     const INDEXES: &str = "GlobalSecondaryIndexUpdates";
     let parameters = [
         "BillingMode",
@@ -314,7 +314,7 @@ fn check_combination(request: &Parameters<'_>) -> Result<()> {
 }
 
 /// Refuses the changes that can't go with a change of the table's `ProvisionedThroughput`.
-fn check_beside_throughput(request: &Parameters<'_>) -> Result<()> {
+fn check_beside_throughput(request: &RequestParams<'_>) -> Result<()> {
     let what = if request.has("StreamSpecification") {
         "modify stream status"
     } else if define::adds_or_removes(request)? {
@@ -333,7 +333,7 @@ pub(crate) fn unchanged(of: &str, reads: u64, writes: u64) -> DynamoError {
 }
 
 /// Makes the changes that UpdateTable asks for.
-fn edit(request: &Parameters<'_>, record: &mut TableRecord, now_ms: u64) -> Result<()> {
+fn edit(request: &RequestParams<'_>, record: &mut TableRecord, now_ms: u64) -> Result<()> {
     let before = (record.on_demand, record.read_units, record.write_units);
     if request.has("BillingMode") || request.has("ProvisionedThroughput") {
         read_billing(request, record, false)?;
@@ -388,7 +388,7 @@ pub(crate) async fn change<B: Backend>(
 // ---- Time to live
 
 /// UpdateTimeToLive.
-pub async fn update_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn update_ttl<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let name = request.table_name()?;
     let specification = request.required_nested("TimeToLiveSpecification")?;
     let attribute = specification.required_text("AttributeName")?;
@@ -414,7 +414,7 @@ pub async fn update_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> Res
 }
 
 /// DescribeTimeToLive.
-pub async fn describe_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn describe_ttl<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let record = existing(backend, request.table_name()?).await?;
     let description = if record.ttl_attribute.is_empty() {
         json!({ "TimeToLiveStatus": "DISABLED" })
@@ -437,6 +437,6 @@ pub fn limits() -> Json {
 }
 
 /// DescribeEndpoints: the host to which the request was sent.
-pub fn endpoints(caller: &Caller) -> Json {
+pub fn endpoints(caller: &CallerContext) -> Json {
     json!({ "Endpoints": [{ "Address": caller.host, "CachePeriodInMinutes": 1440 }] })
 }

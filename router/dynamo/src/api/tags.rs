@@ -5,7 +5,7 @@
 use super::tables::{change, latest};
 use crate::backend::Backend;
 use crate::error::{invalid, DynamoError, Exception, Result};
-use crate::request::{check_table_name, missing, table_of_arn, Parameters};
+use crate::request::{check_table_name, missing, table_of_arn, RequestParams};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
@@ -18,10 +18,10 @@ const KEY_MAX: usize = 128;
 const VALUE_MAX: usize = 256;
 
 /// The `Tags` of a request: values by key.
-pub fn read(request: &Parameters<'_>) -> Result<BTreeMap<String, String>> {
+pub fn read(request: &RequestParams<'_>) -> Result<BTreeMap<String, String>> {
     let mut tags = BTreeMap::new();
     for tag in request.array("Tags")?.into_iter().flatten() {
-        let tag = Parameters::of(tag)?;
+        let tag = RequestParams::of(tag)?;
         let member = |name| tag.text(name)?.ok_or_else(|| invalid_tag(name, "null"));
         let (key, value) = (member("Key")?, member("Value")?);
         check_key(key)?;
@@ -72,7 +72,7 @@ fn check_count(tags: usize) -> Result<()> {
 }
 
 /// The ARN of a request about tags, and the name of its table.
-fn tagged<'a>(request: &Parameters<'a>) -> Result<(&'a str, &'a str)> {
+fn tagged<'a>(request: &RequestParams<'a>) -> Result<(&'a str, &'a str)> {
     let text = request.required_text("ResourceArn")?;
     let name = table_of_arn(text);
     if !text.starts_with("arn:") || check_table_name(name).is_err() {
@@ -88,7 +88,7 @@ fn arn_not_found(arn: &str) -> DynamoError {
 
 async fn change_tags<B: Backend>(
     backend: &B,
-    request: &Parameters<'_>,
+    request: &RequestParams<'_>,
     edit: impl Fn(&mut TableRecord) -> Result<()>,
 ) -> Result<Json> {
     let (arn, name) = tagged(request)?;
@@ -97,7 +97,7 @@ async fn change_tags<B: Backend>(
 }
 
 /// TagResource.
-pub async fn tag<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn tag<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let added = read(&request)?;
     if added.is_empty() {
         return invalid("Atleast one Tag needs to be provided as Input.");
@@ -110,7 +110,7 @@ pub async fn tag<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
 }
 
 /// UntagResource.
-pub async fn untag<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn untag<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let keys = request.texts("TagKeys")?;
     let keys = keys.ok_or_else(|| missing("TagKeys"))?;
     if keys.is_empty() {
@@ -127,7 +127,7 @@ pub async fn untag<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
 }
 
 /// ListTagsOfResource.
-pub async fn list<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn list<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let (arn, name) = tagged(&request)?;
     let record = latest(backend, name).await?;
     let record = record.ok_or_else(|| arn_not_found(arn))?;

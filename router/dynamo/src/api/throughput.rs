@@ -2,8 +2,8 @@
 //!
 //! Every description has a `WarmThroughput`, as in DynamoDB. Terraform waits for its `Status`.
 
-use crate::error::DynamoError;
-use crate::request::{constraint, Parameters};
+use crate::error::Result;
+use crate::request::{constraint, RequestParams};
 use rangekv_proto::internal::Throughput;
 use serde_json::{json, Value as Json};
 
@@ -11,7 +11,7 @@ use serde_json::{json, Value as Json};
 const ON_DEMAND_WARM: (u64, u64) = (12_000, 4_000);
 
 /// Makes the changes that `request` asks for. Returns whether it asks for any.
-pub fn read(request: &Parameters<'_>, kept: &mut Option<Throughput>) -> Result<bool, DynamoError> {
+pub fn read(request: &RequestParams<'_>, kept: &mut Option<Throughput>) -> Result<bool> {
     let (mut all, mut changes) = (kept.unwrap_or_default(), false);
     let warm = [
         ("ReadUnitsPerSecond", &mut all.warm_reads),

@@ -7,21 +7,21 @@
 //! repetition is recognized. The record is written with the items. If it belongs in another range than
 //! these, that makes a transaction across ranges, too.
 
-use super::items::{self, key_of, usable, UncheckedOperation};
+use super::items::{self, key_of, usable, UncheckedItemRequest};
 use crate::backend::{not_understood, try_in_range, Backend};
-use crate::capacity::{self, CapacityDetail, Units};
+use crate::capacity::{self, CapacityDetail, ConsumedUnits};
 use crate::cross_range::{self, ItemTransaction};
 use crate::error::{invalid, DynamoError, Exception, Result};
 use crate::indexes;
 use crate::json::item_json;
-use crate::request::{check_length, missing, Parameters};
+use crate::request::{check_length, missing, RequestParams};
 use crate::table::check_key;
 use rangekv_model_dynamo::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
 };
+use rangekv_model_dynamo::idempotency::IdempotencyToken;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::InvalidOperation;
-use rangekv_model_dynamo::token::IdempotencyToken;
 use rangekv_model_dynamo::value::{item_size, DynamoValue};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::ClusterClient;
@@ -37,12 +37,12 @@ const BYTES_MAX: usize = 4 << 20;
 const TOKEN_MAX: usize = 36;
 
 /// TransactGetItems.
-pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn get<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let wanted = CapacityDetail::of(&request)?;
     let mut drafts = Vec::new();
     for entry in entries(&request)? {
-        let body = Parameters::of(entry)?.required_nested("Get")?;
-        drafts.push(UncheckedOperation::read(&body, ItemAction::Get)?);
+        let body = RequestParams::of(entry)?.required_nested("Get")?;
+        drafts.push(UncheckedItemRequest::read(&body, ItemAction::Get)?);
     }
     let (operations, records) = operations(backend, &mut drafts).await?;
     let done = run(backend, &operations, &records, None, true).await?;
@@ -63,12 +63,12 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     Ok(response)
 }
 
-fn read_units(done: &OperationOutput) -> Units {
-    Units::of(2.0 * capacity::read(done.old_bytes.into(), true))
+fn read_units(done: &OperationOutput) -> ConsumedUnits {
+    ConsumedUnits::of(2.0 * capacity::read(done.old_bytes.into(), true))
 }
 
 /// TransactWriteItems.
-pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn write<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let wanted = CapacityDetail::of(&request)?;
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
     let token = request.text("ClientRequestToken")?;
@@ -78,7 +78,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
     }
     let mut drafts = Vec::new();
     for (number, entry) in (1..).zip(entries(&request)?) {
-        drafts.push(read_write(&Parameters::of(entry)?, number)?);
+        drafts.push(read_write(&RequestParams::of(entry)?, number)?);
     }
     let bytes: usize = drafts.iter().map(payload_bytes).sum();
     if bytes > BYTES_MAX {
@@ -91,7 +91,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
     let mut response = json!({});
     match run(backend, &operations, &records, token, false).await? {
         Some(done) => {
-            let units = done.iter().map(|done| Units::of_write(done, 2.0));
+            let units = done.iter().map(|done| ConsumedUnits::of_write(done, 2.0));
             add_capacity(&mut response, wanted, &records, units, false);
         }
         // The transaction was done before, so it costs as much as reading the items.
@@ -114,7 +114,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
 }
 
 /// Reads an entry of a TransactWriteItems. `number` counts from 1.
-fn read_write(entry: &Parameters<'_>, number: usize) -> Result<UncheckedOperation> {
+fn read_write(entry: &RequestParams<'_>, number: usize) -> Result<UncheckedItemRequest> {
     let verbs = [
         ("ConditionCheck", ItemAction::Check),
         ("Put", ItemAction::Put),
@@ -131,24 +131,24 @@ fn read_write(entry: &Parameters<'_>, number: usize) -> Result<UncheckedOperatio
     if found.next().is_some() {
         return invalid("TransactItems can only contain one of Check, Put, Update or Delete");
     }
-    let body = Parameters::of(body)?;
+    let body = RequestParams::of(body)?;
     let absent = match verb {
         ItemAction::Check if !body.has("ConditionExpression") => {
             "conditionCheck.conditionExpression"
         }
         ItemAction::Update if !body.has("UpdateExpression") => "update.updateExpression",
-        _ => return UncheckedOperation::read(&body, verb),
+        _ => return UncheckedItemRequest::read(&body, verb),
     };
     Err(missing(&format!("transactItems.{number}.member.{absent}")))
 }
 
 /// What an operation counts against [`BYTES_MAX`]: its item or key, and the values of its expressions.
-fn payload_bytes(draft: &UncheckedOperation) -> usize {
+fn payload_bytes(draft: &UncheckedItemRequest) -> usize {
     let values = draft.parsed.expressions.values.values();
     item_size(&draft.item) + values.map(DynamoValue::size).sum::<usize>()
 }
 
-fn entries<'a>(request: &Parameters<'a>) -> Result<&'a Vec<Json>> {
+fn entries<'a>(request: &RequestParams<'a>) -> Result<&'a Vec<Json>> {
     let entries = request.required_array("TransactItems")?;
     let shown = if entries.is_empty() { "[]" } else { "[…]" };
     check_length(shown, "TransactItems", entries.len(), ITEMS_MAX)?;
@@ -158,7 +158,7 @@ fn entries<'a>(request: &Parameters<'a>) -> Result<&'a Vec<Json>> {
 /// The operations and the records of their tables, in the request's order.
 async fn operations<B: Backend>(
     backend: &B,
-    drafts: &mut [UncheckedOperation],
+    drafts: &mut [UncheckedItemRequest],
 ) -> Result<(Vec<ItemOperation>, Vec<Arc<TableRecord>>)> {
     let mut operations = Vec::new();
     let mut records = Vec::new();
@@ -278,14 +278,14 @@ fn add_capacity(
     response: &mut Json,
     wanted: CapacityDetail,
     records: &[Arc<TableRecord>],
-    units: impl Iterator<Item = Units>,
+    units: impl Iterator<Item = ConsumedUnits>,
     reads: bool,
 ) {
     if wanted == CapacityDetail::None {
         return;
     }
     // One entry per table.
-    let mut tables: Vec<(&TableRecord, Units)> = Vec::new();
+    let mut tables: Vec<(&TableRecord, ConsumedUnits)> = Vec::new();
     for (record, units) in records.iter().zip(units) {
         match tables.iter_mut().find(|(table, _)| table.id == record.id) {
             Some((_, sum)) => sum.add(units),

@@ -8,9 +8,9 @@ use super::encryption;
 use super::tables::{add_to_catalog, define_table};
 use crate::backend::Backend;
 use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result};
-use crate::request::{constraint, table_of_arn, Parameters};
+use crate::request::{constraint, table_of_arn, RequestParams};
 use crate::table::{arn_of_name, seconds};
-use crate::Caller;
+use crate::CallerContext;
 use rangekv_model_dynamo::restore_record::awaiting_import;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
@@ -35,7 +35,7 @@ pub const CANCELLED: &str = "Cancelled";
 pub(crate) const CREATION: &str = "TableCreationParameters";
 
 /// The names in which imports and exports differ.
-pub(crate) struct TransferVocabulary {
+pub(crate) struct ImportExportNames {
     is_export: bool,
     /// `Import` or `Export`, as the names of members begin.
     word: &'static str,
@@ -50,7 +50,7 @@ pub(crate) struct TransferVocabulary {
     conflict: Exception,
 }
 
-pub(crate) const IMPORT: TransferVocabulary = TransferVocabulary {
+pub(crate) const IMPORT: ImportExportNames = ImportExportNames {
     is_export: false,
     word: "Import",
     repeated: "ClientToken S3BucketSource InputFormat InputFormatOptions InputCompressionType TableCreationParameters",
@@ -62,7 +62,7 @@ pub(crate) const IMPORT: TransferVocabulary = TransferVocabulary {
     conflict: Exception::ImportConflict,
 };
 
-pub(crate) const EXPORT: TransferVocabulary = TransferVocabulary {
+pub(crate) const EXPORT: ImportExportNames = ImportExportNames {
     is_export: true,
     word: "Export",
     repeated: "ClientToken TableArn ExportTime S3Bucket S3BucketOwner S3Prefix S3SseAlgorithm ExportFormat ExportType",
@@ -82,14 +82,14 @@ pub struct ImportInput {
     /// The beginning of their keys.
     pub prefix: String,
     /// Of all files.
-    pub format: Format,
+    pub format: ImportFormat,
     /// Of all files.
     pub compression: Compression,
 }
 
 /// How a file holds items.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum ImportFormat {
     /// A line `{"Item":…}` for each.
     Json,
     /// A row for each.
@@ -142,7 +142,7 @@ fn unsupported<T>(what: &str) -> Result<T> {
 }
 
 /// A bucket's name, and the beginning of keys in the parameter `prefix`. That can't lead out of a directory.
-fn place(request: &Parameters<'_>, prefix: &str) -> Result<(String, String)> {
+fn place(request: &RequestParams<'_>, prefix: &str) -> Result<(String, String)> {
     let bucket = request.required_text("S3Bucket")?;
     let text = request.text(prefix)?.unwrap_or_default();
     let inner = text.strip_suffix('/').unwrap_or(text);
@@ -156,24 +156,24 @@ fn place(request: &Parameters<'_>, prefix: &str) -> Result<(String, String)> {
 
 impl ImportInput {
     /// The files that the parameters of an ImportTable name.
-    pub fn of(request: &Parameters<'_>) -> Result<ImportInput> {
+    pub fn of(request: &RequestParams<'_>) -> Result<ImportInput> {
         let source = request.required_nested("S3BucketSource")?;
         let (bucket, prefix) = place(&source, "S3KeyPrefix")?;
         request.required("InputFormat")?;
         let options = request.nested("InputFormatOptions")?;
         let csv = options.map_or(Ok(None), |it| it.nested("Csv"))?;
         let delimiter =
-            |it: Parameters<'_>| it.choice("Delimiter", &[",", ";", ":", "|", "\t", " "]);
+            |it: RequestParams<'_>| it.choice("Delimiter", &[",", ";", ":", "|", "\t", " "]);
         let format = match request.choice("InputFormat", &["DYNAMODB_JSON", "ION", "CSV"])? {
             "ION" => return unsupported("the InputFormat ION"),
-            "CSV" => Format::Csv {
+            "CSV" => ImportFormat::Csv {
                 delimiter: csv.map_or(Ok(","), delimiter)?.as_bytes()[0],
                 header: csv.map_or(Ok(None), |it| it.texts("HeaderList"))?,
             },
             _ if csv.is_some() => {
                 return invalid("InputFormatOptions are only for the InputFormat CSV")
             }
-            _ => Format::Json,
+            _ => ImportFormat::Json,
         };
         let compression = match request.choice("InputCompressionType", &["NONE", "GZIP", "ZSTD"])? {
             "GZIP" => Compression::Gzip,
@@ -197,7 +197,7 @@ pub fn request_of(transfer: &TableTransfer) -> Json {
 impl ExportOutput {
     /// Of an export's record.
     pub fn of(export: &TableTransfer) -> Result<ExportOutput> {
-        let (bucket, prefix) = place(&Parameters::of(&request_of(export))?, "S3Prefix")?;
+        let (bucket, prefix) = place(&RequestParams::of(&request_of(export))?, "S3Prefix")?;
         Ok(ExportOutput {
             bucket,
             prefix,
@@ -208,14 +208,14 @@ impl ExportOutput {
     }
 }
 
-impl TransferVocabulary {
+impl ImportExportNames {
     fn arn(&self, transfer: &TableTransfer, region: &str) -> String {
         let table = arn_of_name(&transfer.table_name, region);
         format!("{table}/{}/{}", self.word.to_lowercase(), transfer.id)
     }
 
     /// The table's name and the id in the ARN that a Describe operation is given.
-    pub fn named<'a>(&self, request: &Parameters<'a>) -> Result<(&'a str, &'a str)> {
+    pub fn named<'a>(&self, request: &RequestParams<'a>) -> Result<(&'a str, &'a str)> {
         let (word, parameter) = (self.word, format!("{}Arn", self.word));
         let arn = request.required_text(&parameter)?;
         let parts = table_of_arn(arn).split_once(&format!("/{}/", word.to_lowercase()));
@@ -267,7 +267,7 @@ impl TransferVocabulary {
         json
     }
 
-    fn answer(&self, transfer: &TableTransfer, caller: &Caller) -> Json {
+    fn answer(&self, transfer: &TableTransfer, caller: &CallerContext) -> Json {
         json!({ self.description: self.describe(transfer, &caller.region) })
     }
 
@@ -275,8 +275,8 @@ impl TransferVocabulary {
     async fn prepare<B: Backend>(
         &self,
         backend: &B,
-        caller: &Caller,
-        request: &Parameters<'_>,
+        caller: &CallerContext,
+        request: &RequestParams<'_>,
         bucket: &str,
     ) -> Result<TableTransfer> {
         if !backend.has_bucket(bucket) {
@@ -342,8 +342,8 @@ async fn begin<B: Backend>(
 /// ExportTableToPointInTime.
 pub(crate) async fn export<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let name = request.table_name_in("TableArn")?;
     let (bucket, _) = place(&request, "S3Prefix")?;
@@ -382,8 +382,8 @@ pub(crate) async fn export<B: Backend>(
 /// ImportTable.
 pub(crate) async fn import<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let bucket = ImportInput::of(&request)?.bucket;
     let creation = request.required_nested(CREATION)?;
@@ -408,9 +408,9 @@ pub(crate) async fn import<B: Backend>(
 /// DescribeExport and DescribeImport.
 pub(crate) async fn describe<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    direction: &TransferVocabulary,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    direction: &ImportExportNames,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let (table, id) = direction.named(&request)?;
     let mut all = backend.transfers().await?.into_iter();
@@ -425,9 +425,9 @@ pub(crate) async fn describe<B: Backend>(
 /// ListExports and ListImports, newest first.
 pub(crate) async fn list<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    direction: &TransferVocabulary,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    direction: &ImportExportNames,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let table = request.optional_table_name("TableArn")?;
     let limit = request.bounded(direction.page_size, 1, 25)?.unwrap_or(25) as usize;

@@ -5,7 +5,9 @@
 use crate::api::tables::{in_use, read_units, unchanged};
 use crate::api::throughput;
 use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result, INVALID};
-use crate::request::{check_attribute_name, check_length, check_table_name, missing, Parameters};
+use crate::request::{
+    check_attribute_name, check_length, check_table_name, missing, RequestParams,
+};
 use crate::unsupported;
 use rangekv_model_dynamo::restore_record::is_defined_as;
 use rangekv_model_dynamo::schema::KeyType;
@@ -27,7 +29,7 @@ const ALL_INCLUDED_MAX: usize = 100;
 type AttributeTypes<'a> = BTreeMap<&'a str, &'static str>;
 
 /// Reads the key and the indexes of a new table.
-pub fn create(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> {
+pub fn create(request: &RequestParams<'_>, record: &mut TableRecord) -> Result<()> {
     let types = read_types(request)?;
     let (mut partition, mut sort) = read_keys(request, &types, 1)?;
     let (partition, sort) = (partition.remove(0), sort.pop().unwrap_or_default());
@@ -52,7 +54,7 @@ pub fn create(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
             return invalid_parameter(format!("{what} per-table limit of {max}"));
         }
         for one in all {
-            let index = read_index(&Parameters::of(one)?, &types, local)?;
+            let index = read_index(&RequestParams::of(one)?, &types, local)?;
             add(record, index)?;
         }
     }
@@ -71,12 +73,12 @@ pub fn create(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
 }
 
 /// Makes the changes of `GlobalSecondaryIndexUpdates`.
-pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> {
+pub fn update(request: &RequestParams<'_>, record: &mut TableRecord) -> Result<()> {
     let mut seen = BTreeSet::new();
     let version = record.plan_version;
     let updates = request.array("GlobalSecondaryIndexUpdates")?;
     for update in updates.into_iter().flatten() {
-        let update = Parameters::of(update)?;
+        let update = RequestParams::of(update)?;
         let actions = ["Create", "Update", "Delete"].into_iter();
         let mut actions = actions.filter_map(|action| Some((action, update.get(action)?)));
         let Some((action, body)) = actions.next() else {
@@ -85,7 +87,7 @@ pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
         if actions.next().is_some() {
             return invalid_parameter("Only one global secondary index action is allowed per GlobalSecondaryIndexUpdate object");
         }
-        let body = Parameters::of(body)?;
+        let body = RequestParams::of(body)?;
         let name = read_name(&body)?;
         if !seen.insert(name) {
             return invalid_parameter(format!("Only one global secondary index update per index is allowed simultaneously. Index: {name}"));
@@ -122,7 +124,7 @@ pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
 
 /// Keeps only those indexes of a restored table that the request lists, of each kind for which it has a list. They take their
 /// throughput from there.
-pub fn choose(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> {
+pub fn choose(request: &RequestParams<'_>, record: &mut TableRecord) -> Result<()> {
     let source = record.clone();
     let kinds = used_types(&source).into_iter();
     let types: AttributeTypes<'_> = kinds
@@ -137,7 +139,7 @@ pub fn choose(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
         };
         record.indexes.retain(|index| index.local != local);
         for one in chosen {
-            let index = read_index(&Parameters::of(one)?, &types, local)?;
+            let index = read_index(&RequestParams::of(one)?, &types, local)?;
             if !source.indexes.iter().any(|old| is_defined_as(&index, old)) {
                 let name = index.name;
                 return invalid_parameter(format!(
@@ -151,7 +153,7 @@ pub fn choose(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
 }
 
 /// Whether `GlobalSecondaryIndexUpdates` creates or deletes an index.
-pub fn adds_or_removes(request: &Parameters<'_>) -> Result<bool> {
+pub fn adds_or_removes(request: &RequestParams<'_>) -> Result<bool> {
     let updates = request.array("GlobalSecondaryIndexUpdates")?;
     let mut updates = updates.into_iter().flatten();
     Ok(updates.any(|update| !update["Create"].is_null() || !update["Delete"].is_null()))
@@ -175,8 +177,8 @@ pub fn check_throughput(record: &TableRecord, is_new: bool) -> Result<()> {
 
 /// Adds a global index to a table that may have items.
 fn create_later(
-    request: &Parameters<'_>,
-    body: &Parameters<'_>,
+    request: &RequestParams<'_>,
+    body: &RequestParams<'_>,
     record: &mut TableRecord,
 ) -> Result<()> {
     if !request.has("AttributeDefinitions") {
@@ -267,12 +269,12 @@ fn list<'a>(names: impl Iterator<Item = &'a str>) -> String {
     names.collect::<Vec<_>>().join(", ")
 }
 
-fn read_name<'a>(body: &Parameters<'a>) -> Result<&'a str> {
+fn read_name<'a>(body: &RequestParams<'a>) -> Result<&'a str> {
     check_table_name(body.required_text("IndexName")?)
 }
 
 fn read_index(
-    body: &Parameters<'_>,
+    body: &RequestParams<'_>,
     types: &AttributeTypes<'_>,
     local: bool,
 ) -> Result<IndexRecord> {
@@ -316,16 +318,16 @@ fn read_index(
     })
 }
 
-fn read_throughput(body: &Parameters<'_>) -> Result<Option<(u64, u64)>> {
+fn read_throughput(body: &RequestParams<'_>) -> Result<Option<(u64, u64)>> {
     unsupported::check_table(body)?;
     let units = body.nested("ProvisionedThroughput")?;
     units.as_ref().map(read_units).transpose()
 }
 
-fn read_types<'a>(request: &Parameters<'a>) -> Result<AttributeTypes<'a>> {
+fn read_types<'a>(request: &RequestParams<'a>) -> Result<AttributeTypes<'a>> {
     let mut types = AttributeTypes::new();
     for definition in request.required_array("AttributeDefinitions")? {
-        let definition = Parameters::of(definition)?;
+        let definition = RequestParams::of(definition)?;
         let name = definition.required_text("AttributeName")?;
         definition.required("AttributeType")?;
         let kind = definition.choice("AttributeType", &["B", "N", "S"])?;
@@ -340,7 +342,7 @@ fn read_types<'a>(request: &Parameters<'a>) -> Result<AttributeTypes<'a>> {
 
 /// Reads a `KeySchema`: 1 to `max` attributes of the partition key, and 0 to `max` of the sort key.
 fn read_keys(
-    body: &Parameters<'_>,
+    body: &RequestParams<'_>,
     types: &AttributeTypes<'_>,
     max: usize,
 ) -> Result<(Vec<KeyRecord>, Vec<KeyRecord>)> {
@@ -349,7 +351,7 @@ fn read_keys(
     check_length("[]", "KeySchema", schema.len(), length_max)?;
     let (mut names, mut hashes) = (Vec::new(), 0);
     for (at, key) in schema.iter().enumerate() {
-        let key = Parameters::of(key)?;
+        let key = RequestParams::of(key)?;
         let name = key.required_text("AttributeName")?;
         check_attribute_name(name)?;
         key.required("KeyType")?;

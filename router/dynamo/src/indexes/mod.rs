@@ -11,19 +11,19 @@ use super::error::Result;
 use super::json::item_json;
 use super::table::{self, attribute};
 use crate::api::throughput;
-use rangekv_model_dynamo::index::Index;
+use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::value::Item;
 use rangekv_proto::internal::{Backfill, IndexRecord, KeyRecord, TableRecord};
 use serde_json::{json, Value as Json};
 
 /// The index, as evaluation sees it.
-pub fn model(record: &IndexRecord) -> Result<Index> {
+pub fn model(record: &IndexRecord) -> Result<SecondaryIndex> {
     let attributes = |all: &[KeyRecord]| {
         let all = all.iter().map(|key| attribute(&key.name, &key.kind));
         all.collect::<Result<Vec<_>>>()
     };
-    Ok(Index {
+    Ok(SecondaryIndex {
         id: record.id,
         name: record.name.clone(),
         partition: attributes(&record.partition)?,

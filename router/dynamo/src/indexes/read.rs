@@ -8,11 +8,11 @@ use crate::api::pages::{after, damaged, scan_ranges, PAGE_BYTES_MAX};
 use crate::backend::{not_understood, Backend};
 use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result};
 use rangekv_model_dynamo::command::{
-    DynamoReply, ItemAction, OperationResult, PageRequest, PageResult,
+    DynamoReply, ItemAction, OperationResult, ScanPageRequest, ScanPageResult,
 };
 use rangekv_model_dynamo::expr::ast::Condition;
-use rangekv_model_dynamo::expr::path::{project, Path};
-use rangekv_model_dynamo::index::Index;
+use rangekv_model_dynamo::expr::path::{project, DocumentPath};
+use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::schema::KeySchema;
 use rangekv_model_dynamo::value::{item_size, Item};
 use rangekv_proto::internal::{IndexRecord, TableRecord};
@@ -50,9 +50,9 @@ pub async fn find<B: Backend>(
 
 /// The attributes of `paths` that the index does not project, as a list; `None` if it projects all.
 fn unprojected<'a>(
-    index: &Index,
+    index: &SecondaryIndex,
     schema: &KeySchema,
-    paths: impl IntoIterator<Item = &'a Path>,
+    paths: impl IntoIterator<Item = &'a DocumentPath>,
 ) -> Option<String> {
     let names = paths.into_iter().map(|path| path.attribute.as_str());
     let names: BTreeSet<&str> = names.filter(|name| !index.projects(schema, name)).collect();
@@ -60,7 +60,7 @@ fn unprojected<'a>(
 }
 
 /// Refuses the filter of a Query if the entries can't decide it.
-pub fn check_filter(index: &Index, schema: &KeySchema, filter: &Condition) -> Result<()> {
+pub fn check_filter(index: &SecondaryIndex, schema: &KeySchema, filter: &Condition) -> Result<()> {
     let mut paths = Vec::new();
     filter.paths(&mut |path| paths.push(path));
     match unprojected(index, schema, paths) {
@@ -74,10 +74,10 @@ pub fn check_filter(index: &Index, schema: &KeySchema, filter: &Condition) -> Re
 
 /// Refuses a request for attributes that the entries lack, as is right for a global index.
 pub fn check_wanted(
-    index: &Index,
+    index: &SecondaryIndex,
     schema: &KeySchema,
     wants_all: bool,
-    projection: Option<&[Path]>,
+    projection: Option<&[DocumentPath]>,
 ) -> Result<()> {
     let name = &index.name;
     let why = match unprojected(index, schema, projection.unwrap_or_default()) {
@@ -93,13 +93,13 @@ pub fn check_wanted(
 /// Reads a page of an index, with items in place of their entries. Also returns the bytes of each item.
 pub async fn fetch<B: Backend>(
     backend: &B,
-    index: &Index,
-    mut left: PageRequest,
-    projection: Option<&[Path]>,
-) -> Result<(PageResult, Vec<u32>)> {
+    index: &SecondaryIndex,
+    mut left: ScanPageRequest,
+    projection: Option<&[DocumentPath]>,
+) -> Result<(ScanPageResult, Vec<u32>)> {
     left.expressions.projection = None;
     let limit = left.items_max;
-    let (mut all, mut sizes, mut fetched) = (PageResult::default(), Vec::new(), 0);
+    let (mut all, mut sizes, mut fetched) = (ScanPageResult::default(), Vec::new(), 0);
     loop {
         left.items_max = FETCHED_MAX.min(limit - all.scanned);
         let (found, items) = fetch_some(backend, index, &left).await?;
@@ -129,9 +129,9 @@ pub async fn fetch<B: Backend>(
 /// client tries again.
 async fn fetch_some<B: Backend>(
     backend: &B,
-    index: &Index,
-    page: &PageRequest,
-) -> Result<(PageResult, Vec<Item>)> {
+    index: &SecondaryIndex,
+    page: &ScanPageRequest,
+) -> Result<(ScanPageResult, Vec<Item>)> {
     let (table, schema) = (&page.table, &page.table.schema);
     for _ in 0..FETCH_TRIES_MAX {
         let found = scan_ranges(backend, page.clone()).await?;

@@ -13,20 +13,20 @@ mod lexer;
 mod multi_statement;
 mod parser;
 mod select;
-mod single;
+mod single_item;
 mod spans;
 mod statement;
-mod writer;
+mod to_expressions;
 
 pub use multi_statement::{batch, transaction};
 
 use super::backend::Backend;
 use super::error::{invalid, DynamoError, Result};
 use super::json;
-use super::request::{self, Parameters};
-use super::Caller;
+use super::request::{self, RequestParams};
+use super::CallerContext;
 use serde_json::{json, Value as Json};
-use single::SingleItemRequest;
+use single_item::SingleItemRequest;
 use statement::{Statement, StatementAction};
 
 /// Most characters of a statement.
@@ -37,8 +37,8 @@ const EXISTS_ALONE: &str = "EXISTS can only be used in ExecuteTransaction write 
 /// ExecuteStatement.
 pub async fn execute<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let limit = request.bounded("Limit", 1, i32::MAX.into())?;
     let statement = read(caller, &request)?;
@@ -58,7 +58,7 @@ pub async fn execute<B: Backend>(
 }
 
 /// Parses `Statement` with its `Parameters`, and refuses it unless the caller may execute it.
-fn read(caller: &Caller, request: &Parameters<'_>) -> Result<Statement> {
+fn read(caller: &CallerContext, request: &RequestParams<'_>) -> Result<Statement> {
     let text = request.required_text("Statement")?;
     check_length("Statement", text.chars().count(), STATEMENT_MAX)?;
     let parameters = request.array("Parameters")?;
@@ -87,7 +87,7 @@ fn check_length(name: &str, length: usize, most: usize) -> Result<()> {
 }
 
 /// Copies the client's parameters of these names into a translated request.
-fn pass_on(from: &Parameters<'_>, names: &[&str], to: &mut Json) {
+fn pass_on(from: &RequestParams<'_>, names: &[&str], to: &mut Json) {
     for name in names {
         if let Some(value) = from.get(name) {
             to[*name] = value.clone();

@@ -1,14 +1,14 @@
 //! BatchExecuteStatement and ExecuteTransaction. Each statement concerns one item. Either all read, or none does.
 
-use super::single::{SingleItemRequest, DUPLICATE};
+use super::single_item::{SingleItemRequest, DUPLICATE};
 use super::statement::StatementAction;
 use super::{add_units, check_length, invalid, pass_on, read, Result, EXISTS_ALONE};
 use crate::api::transact;
 use crate::backend::Backend;
 use crate::capacity::CapacityDetail;
 use crate::error::{DynamoError, Exception};
-use crate::request::Parameters;
-use crate::Caller;
+use crate::request::RequestParams;
+use crate::CallerContext;
 use futures::future::join_all;
 use rangekv_model_dynamo::command::ItemAction;
 use serde_json::{json, Value as Json};
@@ -21,8 +21,8 @@ const TRANSACTION_MAX: usize = 100;
 /// BatchExecuteStatement. The statements run at the same time, and each has its own outcome.
 pub async fn batch<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let wanted = CapacityDetail::of(&request)?;
     let mut singles = Vec::new();
@@ -74,7 +74,7 @@ pub async fn batch<B: Backend>(
 async fn outcome<B: Backend>(
     backend: &B,
     single: Result<SingleItemRequest>,
-    request: Parameters<'_>,
+    request: RequestParams<'_>,
 ) -> (Json, Json) {
     let (mut entry, ran) = match single {
         Ok(single) => (
@@ -96,8 +96,8 @@ async fn outcome<B: Backend>(
 /// ExecuteTransaction.
 pub async fn transaction<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let entries = entries(&request, "TransactStatements", TRANSACTION_MAX)?;
     let mut singles = Vec::new();
@@ -121,7 +121,7 @@ pub async fn transaction<B: Backend>(
     let mut translated = Json::from_iter([("TransactItems", Json::from_iter(parts))]);
     let passed = ["ClientRequestToken", "ReturnConsumedCapacity"];
     pass_on(&request, &passed, &mut translated);
-    let translated = Parameters::of(&translated)?;
+    let translated = RequestParams::of(&translated)?;
     if !reads(&singles[0]) {
         let written = transact::write(backend, translated).await;
         let mut response = written.map_err(|error| with_duplicates(error, &singles))?;
@@ -140,8 +140,8 @@ pub async fn transaction<B: Backend>(
 
 async fn part<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    entry: &Parameters<'_>,
+    caller: &CallerContext,
+    entry: &RequestParams<'_>,
 ) -> Result<SingleItemRequest> {
     let statement = read(caller, entry)?;
     if statement.returning.is_some() {
@@ -202,10 +202,14 @@ fn reason(error: DynamoError) -> Json {
     reason
 }
 
-fn entries<'a>(request: &Parameters<'a>, name: &str, most: usize) -> Result<Vec<Parameters<'a>>> {
+fn entries<'a>(
+    request: &RequestParams<'a>,
+    name: &str,
+    most: usize,
+) -> Result<Vec<RequestParams<'a>>> {
     let entries = request.required_array(name)?;
     check_length(name, entries.len(), most)?;
-    entries.iter().map(Parameters::of).collect()
+    entries.iter().map(RequestParams::of).collect()
 }
 
 fn reads(single: &SingleItemRequest) -> bool {

@@ -1,8 +1,8 @@
 //! Tests both ends of the heartbeat together, with and without losses.
 
 use super::*;
-use crate::bootstrap::{Bootstrap, InitialMember};
-use crate::config::ReplicationFactor;
+use crate::bootstrap::{InitialLayout, InitialMember};
+use crate::config::ReplicationMode;
 use crate::leader::DriverLeaderState;
 use crate::operator::PlannedStep;
 use crate::routes::ReportedRoutes;
@@ -13,7 +13,7 @@ use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId};
 /// Three stores and a placement driver. The test decides who wins elections.
 struct Cluster {
     ranges: BTreeMap<RangeId, (RangeDescriptor, LeaderHint)>,
-    stores: Vec<HeartbeatState>,
+    stores: Vec<HeartbeatClient>,
     /// What each store has learned from the replies, in the order of `stores`.
     learned: Vec<ReportedRoutes>,
     leader: DriverLeaderState,
@@ -29,7 +29,7 @@ impl Cluster {
             address: format!("h{i}:1"),
         };
         let members: Vec<InitialMember> = (1..=3).map(name).collect();
-        let plan = Bootstrap::plan(&members, 8, ReplicationFactor::Auto).unwrap();
+        let plan = InitialLayout::plan(&members, 8, ReplicationMode::Auto).unwrap();
         let record = |(id, m): &(StoreId, InitialMember)| StoreRecord {
             store: id.0,
             name: m.name.clone(),
@@ -53,7 +53,7 @@ impl Cluster {
         Cluster {
             ranges: plan.ranges.iter().map(led).collect(),
             stores: (1..=3)
-                .map(|id| HeartbeatState::new(StoreId(id), 70))
+                .map(|id| HeartbeatClient::new(StoreId(id), 70))
                 .collect(),
             learned: vec![ReportedRoutes::default(); 3],
             leader: DriverLeaderState::default(),
@@ -203,8 +203,8 @@ fn a_new_placement_leader_is_told_everything_at_once() {
 
 #[test]
 fn a_change_is_reported_at_once_and_a_small_one_not_at_all() {
-    let mut state = HeartbeatState::new(StoreId(1), 70);
-    let acknowledge = |state: &mut HeartbeatState, now_ms, store_report| {
+    let mut state = HeartbeatClient::new(StoreId(1), 70);
+    let acknowledge = |state: &mut HeartbeatClient, now_ms, store_report| {
         let (ticket, heartbeat) = state.build(now_ms, store_report);
         let reply = HeartbeatReply {
             routes_term: 7,
@@ -258,7 +258,7 @@ fn a_change_is_reported_at_once_and_a_small_one_not_at_all() {
 #[test]
 fn a_slow_store_is_well_only_when_a_reply_to_what_it_said_tells_so() {
     let store_report = || Cluster::new().store_report(StoreId(1));
-    let mut store = HeartbeatState::new(StoreId(1), 70);
+    let mut store = HeartbeatClient::new(StoreId(1), 70);
     let reply = |slow: Option<Slowness>| HeartbeatReply {
         slow,
         ..HeartbeatReply::default()
@@ -282,7 +282,7 @@ fn a_slow_store_is_well_only_when_a_reply_to_what_it_said_tells_so() {
 
 #[test]
 fn what_was_not_answered_is_reported_again() {
-    let mut state = HeartbeatState::new(StoreId(1), 70);
+    let mut state = HeartbeatClient::new(StoreId(1), 70);
     let (lost, _) = state.build(0, Heartbeat::default());
     assert!(!state.due(1_999) && state.due(2_000));
     let (ticket, again) = state.build(2_000, Heartbeat::default());
@@ -329,15 +329,15 @@ proptest! {
 #[test]
 fn a_heartbeat_that_was_given_up_leaves_no_stale_report_behind() {
     let (cluster, store) = (Cluster::new(), StoreId(1));
-    let mut state = HeartbeatState::new(store, 70);
+    let mut state = HeartbeatClient::new(store, 70);
     // Returns the ticket, and the number of reported ranges.
-    let build = |state: &mut HeartbeatState, lagging: &[u64]| {
+    let build = |state: &mut HeartbeatClient, lagging: &[u64]| {
         let mut store_report = cluster.store_report(store);
         store_report.ranges[0].lagging = lagging.to_vec();
         let (ticket, heartbeat) = state.build(0, store_report);
         (ticket, heartbeat.ranges.len())
     };
-    let answer = |state: &mut HeartbeatState, ticket| {
+    let answer = |state: &mut HeartbeatClient, ticket| {
         state.reply(0, ticket, &HeartbeatReply::default()).unwrap();
     };
     let (first, _) = build(&mut state, &[]);

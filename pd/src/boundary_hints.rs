@@ -46,19 +46,19 @@ fn is_manual(hints: &LayoutHints, range: RangeId, config: &Config) -> bool {
 }
 
 /// The hints as they are stored, to be read or changed at one time.
-pub(crate) struct StoredHints {
+pub(crate) struct BoundaryHints {
     hints: LayoutHints,
     exists: bool,
 }
 
-impl StoredHints {
+impl BoundaryHints {
     /// The error says that the record is unreadable.
-    pub fn read(view: &dyn View, now_ms: u64) -> Result<StoredHints, String> {
+    pub fn read(view: &dyn View, now_ms: u64) -> Result<BoundaryHints, String> {
         let record = view.get(keys::LAYOUT_HINTS);
         let exists = record.is_some();
         let hints = LayoutHints::decode(record.unwrap_or_default());
         let hints = hints.map_err(|e| format!("the record of layout hints is unreadable: {e}"))?;
-        Ok(StoredHints {
+        Ok(BoundaryHints {
             hints: LayoutHints { now_ms, ..hints },
             exists,
         })
@@ -118,16 +118,16 @@ mod tests {
     struct Range1(BTreeMap<Bytes, Bytes>);
 
     impl Range1 {
-        fn change(&mut self, now_ms: u64, change: impl FnOnce(StoredHints, &mut Txn<'_>)) {
+        fn change(&mut self, now_ms: u64, change: impl FnOnce(BoundaryHints, &mut Txn<'_>)) {
             let mut txn = Txn::new(&self.0);
-            change(StoredHints::read(&self.0, now_ms).unwrap(), &mut txn);
+            change(BoundaryHints::read(&self.0, now_ms).unwrap(), &mut txn);
             let writes = txn.into_writes().into_iter();
             self.0
                 .extend(writes.map(|(key, value)| (key, value.unwrap())));
         }
 
         fn at(&self, now_ms: u64) -> LayoutHints {
-            StoredHints::read(&self.0, now_ms)
+            BoundaryHints::read(&self.0, now_ms)
                 .unwrap()
                 .into_hints()
                 .unwrap()

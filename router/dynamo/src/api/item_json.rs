@@ -2,8 +2,8 @@
 
 use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
-use rangekv_model_dynamo::codec::{DecodeCursor, ValueHeader};
 use rangekv_model_dynamo::encoded_items::EncodedItems;
+use rangekv_model_dynamo::item_codec::{DecodeCursor, ValueHeader};
 use rangekv_model_dynamo::number::Number;
 
 /// Appends an array of `items`. Returns `None` if they are damaged. Texts are not checked for being UTF-8.

@@ -6,8 +6,8 @@
 //! [`Item`]: rangekv_model_dynamo::value::Item
 
 use crate::json;
-use rangekv_model_dynamo::codec::{put_bytes, put_length, put_string, put_value};
 use rangekv_model_dynamo::fast_path::EncodedItem;
+use rangekv_model_dynamo::item_codec::{put_bytes, put_length, put_string, put_value};
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::value::DynamoValue;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
@@ -19,7 +19,7 @@ use std::fmt;
 /// An object whose only key is the type.
 #[derive(Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-enum Attribute<'a> {
+enum JsonAttributeValue<'a> {
     S(#[serde(borrow)] Cow<'a, str>),
     N(&'a str),
     Bool(bool),
@@ -32,23 +32,23 @@ enum Attribute<'a> {
     Bs(Json),
 }
 
-impl Attribute<'_> {
+impl JsonAttributeValue<'_> {
     fn put(self, out: &mut Vec<u8>) -> Option<()> {
         let general = |kind: &str, inner| json::attribute(&Json::from_iter([(kind, inner)])).ok();
         let value = match self {
-            Attribute::S(text) => {
+            JsonAttributeValue::S(text) => {
                 put_string(out, &text);
                 return Some(());
             }
-            Attribute::N(text) => DynamoValue::N(Number::parse(text).ok()?),
-            Attribute::Bool(truth) => DynamoValue::Bool(truth),
-            Attribute::B(inner) => general("B", inner)?,
-            Attribute::Null(inner) => general("NULL", inner)?,
-            Attribute::L(inner) => general("L", inner)?,
-            Attribute::M(inner) => general("M", inner)?,
-            Attribute::Ss(inner) => general("SS", inner)?,
-            Attribute::Ns(inner) => general("NS", inner)?,
-            Attribute::Bs(inner) => general("BS", inner)?,
+            JsonAttributeValue::N(text) => DynamoValue::N(Number::parse(text).ok()?),
+            JsonAttributeValue::Bool(truth) => DynamoValue::Bool(truth),
+            JsonAttributeValue::B(inner) => general("B", inner)?,
+            JsonAttributeValue::Null(inner) => general("NULL", inner)?,
+            JsonAttributeValue::L(inner) => general("L", inner)?,
+            JsonAttributeValue::M(inner) => general("M", inner)?,
+            JsonAttributeValue::Ss(inner) => general("SS", inner)?,
+            JsonAttributeValue::Ns(inner) => general("NS", inner)?,
+            JsonAttributeValue::Bs(inner) => general("BS", inner)?,
         };
         put_value(out, &value);
         Some(())
@@ -57,12 +57,12 @@ impl Attribute<'_> {
 
 /// For `#[serde(deserialize_with)]`.
 pub fn read<'de, D: Deserializer<'de>>(input: D) -> Result<EncodedItem, D::Error> {
-    input.deserialize_map(Attributes)
+    input.deserialize_map(ItemVisitor)
 }
 
-struct Attributes;
+struct ItemVisitor;
 
-impl<'de> Visitor<'de> for Attributes {
+impl<'de> Visitor<'de> for ItemVisitor {
     type Value = EncodedItem;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -70,7 +70,7 @@ impl<'de> Visitor<'de> for Attributes {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<EncodedItem, M::Error> {
-        let mut all: Vec<(&str, Attribute<'_>)> = Vec::with_capacity(8);
+        let mut all: Vec<(&str, JsonAttributeValue<'_>)> = Vec::with_capacity(8);
         while let Some(entry) = map.next_entry()? {
             all.push(entry);
         }

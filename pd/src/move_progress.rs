@@ -4,7 +4,7 @@
 //! estimated from the cluster's shape instead: the replicas that ranges lack on stores that stay, or the bytes that
 //! stores hold below the mean. The time follows from the pace so far.
 
-use crate::operator::Scheduler;
+use crate::operator::SchedulerKind;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{RangeId, StoreId};
 use serde::{Deserialize, Serialize};
@@ -91,7 +91,7 @@ fn missing_bytes(view: &ClusterView) -> u64 {
 
 /// What stores hold below the mean, while replicas are being balanced.
 fn uneven_bytes(view: &ClusterView) -> u64 {
-    let balances = |range: &RangeView| range.goal_of == Some(Scheduler::BalanceReplicas);
+    let balances = |range: &RangeView| range.goal_of == Some(SchedulerKind::BalanceReplicas);
     if !view.ranges.iter().any(balances) {
         return 0;
     }
@@ -148,7 +148,7 @@ mod tests {
         (range.goal, range.goal_of) = (None, None);
     }
 
-    fn order(range: &mut RangeView, by: Scheduler) {
+    fn order(range: &mut RangeView, by: SchedulerKind) {
         let (voters, learners) = ([1, 2, 4].map(StoreId).into(), [].into());
         (range.goal, range.goal_of) = (Some(OperatorGoal::Place { voters, learners }), Some(by));
     }
@@ -169,7 +169,10 @@ mod tests {
         view.stores[2].draining = true;
         assert_eq!(seen(&mut moves, 0, &view), None);
         for done in 0..8 {
-            order(&mut view.ranges[done as usize], Scheduler::DrainReplicas);
+            order(
+                &mut view.ranges[done as usize],
+                SchedulerKind::DrainReplicas,
+            );
             let left_ms = (done > 0).then_some((8 - done) * 2_000);
             let expected = (done * 100, (8 - done) * 100, left_ms);
             assert_eq!(seen(&mut moves, done * 2_000, &view), Some(expected));
@@ -181,14 +184,14 @@ mod tests {
     #[test]
     fn a_new_store_is_expected_to_get_its_share_and_a_cancelled_move_has_copied_nothing() {
         let (mut moves, mut view) = (MoveTracker::default(), cluster());
-        order(&mut view.ranges[0], Scheduler::BalanceReplicas);
+        order(&mut view.ranges[0], SchedulerKind::BalanceReplicas);
         assert_eq!(seen(&mut moves, 0, &view), Some((0, 600, None)));
         place(&mut view.ranges[0], [1, 2, 3]);
-        order(&mut view.ranges[1], Scheduler::BalanceReplicas);
+        order(&mut view.ranges[1], SchedulerKind::BalanceReplicas);
         assert_eq!(seen(&mut moves, 1_000, &view), Some((0, 600, None)));
         place(&mut view.ranges[1], [1, 2, 4]);
         assert_eq!(seen(&mut moves, 60_000, &view), None);
-        order(&mut view.ranges[2], Scheduler::BalanceReplicas);
+        order(&mut view.ranges[2], SchedulerKind::BalanceReplicas);
         assert_eq!(seen(&mut moves, 61_000, &view), Some((0, 500, None)));
     }
 }

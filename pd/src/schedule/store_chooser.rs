@@ -2,7 +2,7 @@
 
 use super::balance_replicas::weight;
 use crate::leader::BALANCE_SPARE_BYTES;
-use crate::view::{snapshot_disk_bytes, ClusterView, DiskSpace, RangeView};
+use crate::view::{snapshot_disk_bytes, ClusterView, FreeSpaceLevel, RangeView};
 use rangekv_proto::{ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -109,7 +109,7 @@ impl<'a> StoreChooser<'a> {
         let needed_bytes =
             snapshot_disk_bytes(arriving_bytes + range.size_bytes) + BALANCE_SPARE_BYTES;
         let store = self.view.store(store);
-        store.is_some_and(|s| s.disk == DiskSpace::Enough && s.spare_bytes > needed_bytes)
+        store.is_some_and(|s| s.disk == FreeSpaceLevel::Enough && s.spare_bytes > needed_bytes)
     }
 
     /// Chooses a store for another voter of `range`, in addition to the stores in `taken`. The zones
@@ -136,7 +136,7 @@ impl<'a> StoreChooser<'a> {
             let voters = taken.iter().filter(stays).chain([s]).copied().collect();
             view.zone_violations(range, &voters)
         };
-        let is_low = |s: &StoreId| view.disk(*s) != DiskSpace::Enough;
+        let is_low = |s: &StoreId| view.disk(*s) != FreeSpaceLevel::Enough;
         let needs_copy = |s: &StoreId| !has_learner(range, *s);
         let rank = |s: &StoreId| (violations(s), needs_copy(s), is_low(s), self.weight(*s), *s);
         free.min_by_key(rank).ok_or(refusals)

@@ -1,8 +1,8 @@
 //! A store's end of the heartbeat: what to report and when, and what the replies say.
 //!
-//! The owner calls [`due`](HeartbeatState::due) as often as it likes, sends the heartbeat from
-//! [`build`](HeartbeatState::build) to the leader of range 1, and passes the outcome to
-//! [`reply`](HeartbeatState::reply) or [`failed`](HeartbeatState::failed).
+//! The owner calls [`due`](HeartbeatClient::due) as often as it likes, sends the heartbeat from
+//! [`build`](HeartbeatClient::build) to the leader of range 1, and passes the outcome to
+//! [`reply`](HeartbeatClient::reply) or [`failed`](HeartbeatClient::failed).
 //!
 //! - A range is reported if it has changed since the last report that was *answered*. So the next
 //!   heartbeat makes up for a lost one.
@@ -12,10 +12,10 @@
 //!   state. They are also reported when the store no longer leads a range, because only a full
 //!   report shows that.
 //! - Changes of leader or descriptor don't wait for the heartbeat interval: the owner calls
-//!   [`changed`](HeartbeatState::changed). Changes of load and size do wait.
+//!   [`changed`](HeartbeatClient::changed). Changes of load and size do wait.
 
 use crate::config::Config;
-use crate::operator::{OperatorId, StepOrder};
+use crate::operator::{OperatorId, StepCommand};
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, OrderOutcome, RangeReport, ReplicaReport, Slowness, StoreRecord,
 };
@@ -38,8 +38,8 @@ pub struct HeartbeatUpdate {
     /// whoever sent them.
     pub routes: Vec<Route>,
     /// Orders for this store to carry out. The outcome of each is passed to
-    /// [`outcome`](HeartbeatState::outcome).
-    pub orders: Vec<StepOrder>,
+    /// [`outcome`](HeartbeatClient::outcome).
+    pub orders: Vec<StepCommand>,
     /// Replicas on this store that are no longer members of their range. They must be removed.
     pub gone: Vec<ReplicaReport>,
     /// The cluster's version, as far as the sender of the reply knows.
@@ -62,7 +62,7 @@ pub enum LaggingVoters {
 
 /// The state of one store's heartbeats.
 #[derive(Debug, Default)]
-pub struct HeartbeatState {
+pub struct HeartbeatClient {
     store: StoreId,
     incarnation: u64,
     /// By range: the last report that the placement driver's leader of `placement_term` has
@@ -103,14 +103,14 @@ struct PendingHeartbeat {
     slow: bool,
 }
 
-impl HeartbeatState {
+impl HeartbeatClient {
     /// Creates the state of a store that has not reported yet.
     pub fn new(store: StoreId, incarnation: u64) -> Self {
-        HeartbeatState {
+        HeartbeatClient {
             store,
             incarnation,
             full_wanted: true,
-            ..HeartbeatState::default()
+            ..HeartbeatClient::default()
         }
     }
 
@@ -232,7 +232,7 @@ impl HeartbeatState {
             self.config = Config::from_pairs(&reply.config);
         }
         // Skip orders that this version doesn't know. The placement driver sends them again.
-        let orders = reply.orders.iter().flat_map(StepOrder::try_from);
+        let orders = reply.orders.iter().flat_map(StepCommand::try_from);
         Ok(HeartbeatUpdate {
             routes: reply.routes.iter().flat_map(Route::try_from).collect(),
             orders: orders.filter(|o| self.is_current(o)).collect(),
@@ -299,7 +299,7 @@ impl HeartbeatState {
     }
 
     /// Whether `order` is based on what this store last reported.
-    fn is_current(&self, order: &StepOrder) -> bool {
+    fn is_current(&self, order: &StepCommand) -> bool {
         let report = self.acknowledged.get(&order.range.0);
         report.and_then(|r| r.range.as_ref()).is_some_and(|range| {
             (range.conf_version, range.version) == (order.epoch.conf_version, order.epoch.version)

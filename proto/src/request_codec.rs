@@ -15,9 +15,9 @@
 //! reading one takes a slice of the frame.
 
 use crate::internal as pb;
-use crate::outcome::WriteId;
 use crate::types::*;
 use crate::varint;
+use crate::write_outcome::WriteId;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
@@ -47,7 +47,7 @@ const QUARANTINE: u8 = 0xC7;
 /// The frame's bytes were not written by [`put_call`] or [`put_response`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed frame: {0}")]
-pub struct MalformedFrame(pub &'static str);
+pub struct MalformedMessage(pub &'static str);
 
 /// Appends a call. Its response will carry the same `token`.
 pub fn put_call(out: &mut BytesMut, token: u64, call: &PeerCall) {
@@ -123,7 +123,7 @@ fn put_request(out: &mut BytesMut, request: &Request) {
 }
 
 /// Removes the next call and its token from the front of `from`. The call shares the memory of `from`.
-pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), MalformedFrame> {
+pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), MalformedMessage> {
     let token = get_varint(from)?;
     let range = RangeId(get_varint(from)?);
     let version = get_varint(from)?;
@@ -133,13 +133,13 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), MalformedFrame> {
         0 => Ok(0),
         _ => from
             .try_get_u64_le()
-            .map_err(|_| MalformedFrame("ends early")),
+            .map_err(|_| MalformedMessage("ends early")),
     };
     let mark = TraceMark(number_if(TRACED)?);
     let request_stream = RequestStreamTag(number_if(IN_REQUEST_STREAM)?);
     let kind = kind & !(TRACED | IN_REQUEST_STREAM);
     let id = match kind {
-        WRITE | OUTCOME => WriteId::take(from).ok_or(MalformedFrame("id of a write"))?,
+        WRITE | OUTCOME => WriteId::take(from).ok_or(MalformedMessage("id of a write"))?,
         _ => WriteId { boot: 0, number: 0 },
     };
     let mut bytes = get_bytes(from)?;
@@ -173,7 +173,7 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), MalformedFrame> {
             id,
             term: get_varint(&mut bytes)?,
         },
-        _ => return Err(MalformedFrame("unknown kind of request")),
+        _ => return Err(MalformedMessage("unknown kind of request")),
     };
     let request = Request {
         range,
@@ -222,32 +222,33 @@ pub fn get_reply_head(from: &mut Bytes) -> Option<(u64, u64)> {
 }
 
 /// Removes the next response and its token from the front of `from`. An unknown kind of error becomes `OutcomeUnknown`.
-pub fn get_response(from: &mut Bytes) -> Result<(u64, Response), MalformedFrame> {
+pub fn get_response(from: &mut Bytes) -> Result<(u64, Response), MalformedMessage> {
     let token = get_varint(from)?;
     let kind = get_byte(from)?;
     let bytes = get_bytes(from)?;
     let response = match kind {
         REPLY => Ok(bytes),
         ERROR => Err(pb::Error::decode(bytes)
-            .map_err(|_| MalformedFrame("error"))?
+            .map_err(|_| MalformedMessage("error"))?
             .into()),
-        _ => return Err(MalformedFrame("unknown kind of response")),
+        _ => return Err(MalformedMessage("unknown kind of response")),
     };
     Ok((token, response))
 }
 
-fn get_varint(from: &mut Bytes) -> Result<u64, MalformedFrame> {
-    varint::take(from).map_err(|error| MalformedFrame(error.text()))
+fn get_varint(from: &mut Bytes) -> Result<u64, MalformedMessage> {
+    varint::take(from).map_err(|error| MalformedMessage(error.text()))
 }
 
-fn get_byte(from: &mut Bytes) -> Result<u8, MalformedFrame> {
-    from.try_get_u8().map_err(|_| MalformedFrame("ends early"))
+fn get_byte(from: &mut Bytes) -> Result<u8, MalformedMessage> {
+    from.try_get_u8()
+        .map_err(|_| MalformedMessage("ends early"))
 }
 
-fn get_bytes(from: &mut Bytes) -> Result<Bytes, MalformedFrame> {
+fn get_bytes(from: &mut Bytes) -> Result<Bytes, MalformedMessage> {
     let length = get_varint(from)?;
     if length > from.len() as u64 {
-        return Err(MalformedFrame("longer than what is left"));
+        return Err(MalformedMessage("longer than what is left"));
     }
     Ok(from.split_to(length as usize))
 }
@@ -380,7 +381,7 @@ mod tests {
         let mut unknown = Bytes::from_static(&[1, 1, 1, 1, 19, 0]);
         assert_eq!(
             get_call(&mut unknown).unwrap_err(),
-            MalformedFrame("unknown kind of request")
+            MalformedMessage("unknown kind of request")
         );
         let mut large = Bytes::from_static(&[0xff; 11]);
         assert!(get_response(&mut large).is_err());
@@ -388,7 +389,7 @@ mod tests {
             Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2]);
         assert_eq!(
             get_response(&mut large),
-            Err(MalformedFrame("number too large"))
+            Err(MalformedMessage("number too large"))
         );
     }
 }

@@ -3,8 +3,8 @@
 use super::{DriverLeaderState, HELD_MS};
 use crate::config::Config;
 use crate::operator::{
-    ManualChange, ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState, Proposal,
-    Scheduler,
+    ManualConfChange, ManualOperator, Operator, OperatorGoal, OperatorId, OperatorProposal,
+    OperatorState, SchedulerKind,
 };
 use crate::plan::{next, NextStep};
 use crate::schedule::merge_ranges;
@@ -54,10 +54,10 @@ impl DriverLeaderState {
         if matches!(goal, OperatorGoal::Place { .. }) {
             self.held.insert(id, now_ms.saturating_add(HELD_MS));
         }
-        let proposal = Proposal {
+        let proposal = OperatorProposal {
             range: id,
             goal,
-            scheduler: Scheduler::Manual,
+            scheduler: SchedulerKind::Manual,
             reason: "ordered by hand".into(),
         };
         Ok(self.begin(now_ms, proposal))
@@ -96,7 +96,7 @@ impl DriverLeaderState {
             ));
         }
         let reason = format!("ranges {left} and {right} are to become one: ordered by hand");
-        let proposal = merge_ranges::step(l, r, Scheduler::Manual, reason);
+        let proposal = merge_ranges::step(l, r, SchedulerKind::Manual, reason);
         let proposal = proposal.ok_or("nobody leads the ranges")?;
         self.merge_wanted = Some((left, right, now_ms.saturating_add(HELD_MS)));
         Ok(self.begin(now_ms, proposal))
@@ -110,7 +110,7 @@ impl DriverLeaderState {
     /// The running operator of `range`, if a person has requested it.
     pub fn manual_operator(&self, range: RangeId) -> Option<&Operator> {
         let running = self.operators.of(range);
-        running.filter(|it| it.scheduler == Scheduler::Manual)
+        running.filter(|it| it.scheduler == SchedulerKind::Manual)
     }
 
     /// Whether the right neighbour of `range` is being moved to its stores, for a requested merge. The balancer must not move `range` away
@@ -135,7 +135,7 @@ impl DriverLeaderState {
             return;
         }
         let reason = format!("ranges {left} and {right} are to become one: ordered by hand");
-        if let Some(proposal) = merge_ranges::step(l, r, Scheduler::Manual, reason) {
+        if let Some(proposal) = merge_ranges::step(l, r, SchedulerKind::Manual, reason) {
             self.begin(now_ms, proposal);
         }
     }
@@ -184,22 +184,22 @@ fn goal(
     let role = |store| holds(range, view, StoreId(store));
     // The store that loses its replica or its role, and the store that gets one, with whether that votes.
     let (from, to) = match change {
-        ManualChange::Move { from, to } => {
+        ManualConfChange::Move { from, to } => {
             let votes = role(from)? != ReplicaRole::Learner;
             vacant(range, view, StoreId(to))?;
             (Some(from), Some((to, votes)))
         }
-        ManualChange::Add { store, voter } => {
+        ManualConfChange::Add { store, voter } => {
             vacant(range, view, StoreId(store))?;
             (None, Some((store, voter)))
         }
-        ManualChange::Remove { store } => {
+        ManualConfChange::Remove { store } => {
             role(store)?;
             (Some(store), None)
         }
-        ManualChange::Promote { store } | ManualChange::Demote { store } => {
+        ManualConfChange::Promote { store } | ManualConfChange::Demote { store } => {
             let name = view.name(StoreId(store));
-            let votes = matches!(change, ManualChange::Promote { .. });
+            let votes = matches!(change, ManualConfChange::Promote { .. });
             match (role(store)? != ReplicaRole::Learner, votes) {
                 (true, true) => return Err(format!("the replica on {name} votes already")),
                 (false, false) => return Err(format!("the replica on {name} has no vote")),

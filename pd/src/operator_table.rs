@@ -6,8 +6,8 @@
 //! nothing has been heard of it for a while.
 
 use crate::operator::{
-    Operator, OperatorGoal, OperatorId, OperatorState, PlannedStep, Proposal, Scheduler, StepOrder,
-    StepRecord, STEPS_KEPT_MAX,
+    IssuedStep, Operator, OperatorGoal, OperatorId, OperatorProposal, OperatorState, PlannedStep,
+    SchedulerKind, StepCommand, STEPS_KEPT_MAX,
 };
 use crate::plan::{next, NextStep};
 use crate::view::{RangeView, StoreView};
@@ -35,38 +35,38 @@ pub const BACKOFF_MAX_MS: u64 = 5 * 60_000;
 
 /// The running and the recently ended operators of one term.
 #[derive(Debug, Default)]
-pub struct Operators {
+pub struct OperatorTable {
     running: BTreeMap<RangeId, Operator>,
     history: VecDeque<Operator>,
-    failures: BTreeMap<RangeId, RangeFailures>,
+    failures: BTreeMap<RangeId, OperatorFailures>,
     /// When the last leader transfer of a range ended, and who had wanted it.
-    leader_moved: BTreeMap<RangeId, (u64, Scheduler)>,
+    leader_moved: BTreeMap<RangeId, (u64, SchedulerKind)>,
     last_id: u64,
 }
 
 /// Failures on one range since an operator last succeeded on it.
 #[derive(Clone, Copy, Debug)]
-struct RangeFailures {
+struct OperatorFailures {
     count: u32,
     until_ms: u64,
-    back_off: BackOff,
+    back_off: BackoffScope,
 }
 
 /// The operators that are not tried on a range for a while after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BackOff {
+pub enum BackoffScope {
     /// Any operator.
     All,
     /// A split for size has failed. It always will if the range is one large key, and that must not hold up repairs.
     Splits,
 }
 
-impl Operators {
+impl OperatorTable {
     /// Creates an empty set. Ids are handed out above `last_id`.
     pub fn above(last_id: u64) -> Self {
-        Operators {
+        OperatorTable {
             last_id,
-            ..Operators::default()
+            ..OperatorTable::default()
         }
     }
 
@@ -86,18 +86,18 @@ impl Operators {
     }
 
     /// Whether `range` is left alone because an operator on it failed.
-    pub fn back_off(&self, now_ms: u64, range: RangeId) -> Option<BackOff> {
+    pub fn back_off(&self, now_ms: u64, range: RangeId) -> Option<BackoffScope> {
         let failures = self.failures.get(&range)?;
         (now_ms < failures.until_ms).then_some(failures.back_off)
     }
 
     /// When the last leader transfer of `range` ended, successfully or not, and who had wanted it.
-    pub fn leader_moved(&self, range: RangeId) -> Option<(u64, Scheduler)> {
+    pub fn leader_moved(&self, range: RangeId) -> Option<(u64, SchedulerKind)> {
         self.leader_moved.get(&range).copied()
     }
 
     /// Starts an operator for `proposal`. It replaces the range's running operator.
-    pub fn begin(&mut self, now_ms: u64, proposal: Proposal, epoch: Epoch) -> OperatorId {
+    pub fn begin(&mut self, now_ms: u64, proposal: OperatorProposal, epoch: Epoch) -> OperatorId {
         let by = proposal.scheduler.name();
         let replaced = OperatorState::Cancelled(format!("{by} came first"));
         self.end(now_ms, proposal.range, replaced);
@@ -143,7 +143,7 @@ impl Operators {
         now_ms: u64,
         range: &RangeView,
         stores: &[StoreView],
-    ) -> Option<StepOrder> {
+    ) -> Option<StepCommand> {
         let id = range.range.id;
         let operator = self.running.get_mut(&id)?;
         operator.see(now_ms, range.range.epoch);
@@ -197,13 +197,13 @@ impl Operators {
             }
             OperatorState::Failed(_) | OperatorState::TimedOut(_) => {
                 let back_off = match &operator.goal {
-                    OperatorGoal::Split(key) if key.is_empty() => BackOff::Splits,
-                    _ => BackOff::All,
+                    OperatorGoal::Split(key) if key.is_empty() => BackoffScope::Splits,
+                    _ => BackoffScope::All,
                 };
                 let alike = self.failures.get(&range).filter(|f| f.back_off == back_off);
                 let count = alike.map_or(0, |f| f.count);
                 let wait_ms = (BACKOFF_MS << count.min(16)).min(BACKOFF_MAX_MS);
-                let failures = RangeFailures {
+                let failures = OperatorFailures {
                     count: count + 1,
                     until_ms: now_ms.saturating_add(wait_ms),
                     back_off,
@@ -278,7 +278,7 @@ impl Operator {
             self.steps.remove(0);
         }
         self.moved_ms = now_ms;
-        self.steps.push(StepRecord {
+        self.steps.push(IssuedStep {
             step,
             epoch,
             ordered_ms: now_ms,
@@ -290,14 +290,14 @@ impl Operator {
         true
     }
 
-    fn last_order(&self, epoch: Epoch) -> StepOrder {
-        StepOrder {
+    fn last_order(&self, epoch: Epoch) -> StepCommand {
+        StepCommand {
             operator: self.id,
             range: self.range,
             epoch,
             step: self.steps.last().expect("just ordered").step.clone(),
             reason: self.reason.clone(),
-            is_manual: self.scheduler == Scheduler::Manual,
+            is_manual: self.scheduler == SchedulerKind::Manual,
         }
     }
 }

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 /// The members of a JSON object. `null` counts as absent.
 #[derive(Clone, Copy, Debug)]
-pub struct Parameters<'a>(&'a Map<String, Json>);
+pub struct RequestParams<'a>(&'a Map<String, Json>);
 
-impl<'a> Parameters<'a> {
+impl<'a> RequestParams<'a> {
     /// The parameters in `json`, which is an object.
     pub fn of(json: &'a Json) -> Result<Self> {
-        Ok(Parameters(json::object(json)?))
+        Ok(RequestParams(json::object(json)?))
     }
 
     /// The value of `name`.
@@ -67,13 +67,13 @@ impl<'a> Parameters<'a> {
     }
 
     /// The parameters within an object; `None` if absent.
-    pub fn nested(&self, name: &str) -> Result<Option<Parameters<'a>>> {
-        Ok(self.object(name)?.map(Parameters))
+    pub fn nested(&self, name: &str) -> Result<Option<RequestParams<'a>>> {
+        Ok(self.object(name)?.map(RequestParams))
     }
 
     /// As [`nested`](Self::nested), for an object that must be there.
-    pub fn required_nested(&self, name: &str) -> Result<Parameters<'a>> {
-        Parameters::of(self.required(name)?)
+    pub fn required_nested(&self, name: &str) -> Result<RequestParams<'a>> {
+        RequestParams::of(self.required(name)?)
     }
 
     /// A parameter that must be an item; `None` if absent.

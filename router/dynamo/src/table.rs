@@ -4,12 +4,12 @@ use super::error::{DynamoError, Exception, Result, INVALID};
 use super::{indexes, streams};
 use crate::api::{backups, throughput};
 use rangekv_model_dynamo::command::TableInfo;
-use rangekv_model_dynamo::index::Index;
-use rangekv_model_dynamo::plan::TableWritePlan;
+use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::schema::{
     check_key_sizes, InvalidOperation, KeyAttribute, KeySchema, KeyType,
 };
 use rangekv_model_dynamo::value::Item;
+use rangekv_model_dynamo::write_plan::TableWritePlan;
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 
@@ -54,7 +54,7 @@ pub fn plan(record: &TableRecord) -> Result<TableWritePlan> {
 }
 
 /// The table's key, and its complete indexes. The error says what is wrong with the record.
-pub fn layout(record: &TableRecord) -> std::result::Result<(KeySchema, Vec<Index>), String> {
+pub fn layout(record: &TableRecord) -> Result<(KeySchema, Vec<SecondaryIndex>), String> {
     let table = model(record).map_err(|error| error.message)?;
     let mut indexes = plan(record).map_err(|error| error.message)?.indexes;
     indexes.retain(|index| !index.is_filling);
@@ -163,11 +163,7 @@ pub fn table_not_found(name: &str) -> DynamoError {
 pub const NOT_THE_SCHEMA: &str = "The provided key element does not match the schema";
 
 /// Refuses an item (or a key, if `exact`) that does not fit the schema.
-pub fn check_key(
-    schema: &KeySchema,
-    item: &Item,
-    exact: bool,
-) -> std::result::Result<(), InvalidOperation> {
+pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> Result<(), InvalidOperation> {
     if exact && item.len() != schema.attributes().count() {
         return Err(InvalidOperation::Other(NOT_THE_SCHEMA.into()));
     }

@@ -14,7 +14,8 @@ use super::{streams, table};
 use crate::api::{items, pages, tables};
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{
-    DynamoCommand, DynamoReply, Expressions, ItemAction, ItemOperation, PageRequest, TableInfo,
+    DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationExpressions, ScanPageRequest,
+    TableInfo,
 };
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::restore_record::is_loading;
@@ -69,7 +70,7 @@ pub async fn fill<B: Backend>(backend: &B, record: &TableRecord, step_items: u32
         else {
             return Ok(filled);
         };
-        let (all, steps) = (Expressions::default(), (FILL_STEPS, step_items));
+        let (all, steps) = (OperationExpressions::default(), (FILL_STEPS, step_items));
         let from = backfill.next;
         let (count, next) = visit(backend, &table, from, steps, ItemAction::Fill, &all).await?;
         filled += count;
@@ -91,7 +92,7 @@ pub async fn expire<B: Backend>(backend: &B, record: &TableRecord, step_items: u
     let table = table::model(record)?;
     let now = (backend.now_ms() / 1000) as i64;
     let number = |n: i64| DynamoValue::N(Number::parse(&n.to_string()).expect("an integer"));
-    let is_over = Expressions {
+    let is_over = OperationExpressions {
         condition: Some("#at >= :oldest AND #at < :now".into()),
         names: [("#at".into(), record.ttl_attribute.clone())].into(),
         values: [
@@ -99,7 +100,7 @@ pub async fn expire<B: Backend>(backend: &B, record: &TableRecord, step_items: u
             (":now".into(), number(now)),
         ]
         .into(),
-        ..Expressions::default()
+        ..OperationExpressions::default()
     };
     let (from, steps) = (Bytes::new(), (usize::MAX, step_items));
     let (removed, _) = visit(backend, &table, from, steps, ItemAction::Expire, &is_over).await?;
@@ -114,7 +115,7 @@ async fn visit<B: Backend>(
     from: Bytes,
     (steps_max, items_max): (usize, u32),
     verb: ItemAction,
-    condition: &Expressions,
+    condition: &OperationExpressions,
 ) -> Result<(u64, Bytes)> {
     let mut expressions = condition.clone();
     let mut projection = Vec::new();
@@ -123,7 +124,7 @@ async fn visit<B: Backend>(
         projection.push(name);
     }
     expressions.projection = Some(projection.join(","));
-    let page = PageRequest {
+    let page = ScanPageRequest {
         table: table.clone(),
         start: keys::table_start(table.id).max(from),
         end: keys::table_end(table.id),

@@ -1,7 +1,7 @@
 //! The parts of DynamoDB's API that RangeKV does not have. Each is refused with an error that names it.
 
-use super::error::{invalid_parameter, DynamoError, Exception};
-use super::request::Parameters;
+use super::error::{invalid_parameter, DynamoError, Exception, Result};
+use super::request::RequestParams;
 
 /// Features, and their operations.
 const OPERATIONS: [(&str, &str); 6] = [
@@ -38,7 +38,7 @@ pub fn operation(name: &str) -> DynamoError {
 }
 
 /// Refuses a CreateTable or UpdateTable that asks for a missing feature.
-pub fn check_table(request: &Parameters<'_>) -> Result<(), DynamoError> {
+pub fn check_table(request: &RequestParams<'_>) -> Result<()> {
     for (feature, names) in TABLE_PARAMETERS {
         if let Some(name) = names.split(' ').find(|name| request.has(name)) {
             return invalid_parameter(format!("{name} is not supported: RangeKV has no {feature}"));

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use parking_lot::Mutex;
 use prost::Message;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_model_dynamo::{keys, DynamoModel};
-use rangekv_pd::state::{encode, PlacementModel};
+use rangekv_pd::state::{encode, PlacementEvaluator};
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::{PlacementReply, TableRecord};
@@ -17,9 +17,9 @@ use rangekv_router::retry::RouterError;
 use rangekv_router::txn::work::TxnWork;
 use rangekv_router::txn::TxnFailure;
 use rangekv_router_dynamo::access::RequestPermissions;
-use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, RangeSelector};
+use rangekv_router_dynamo::backend::{Backend, CrossRangeHints, RangeSelector};
 use rangekv_router_dynamo::error::DynamoError;
-use rangekv_router_dynamo::{answer, target_of, Caller};
+use rangekv_router_dynamo::{answer, target_of, CallerContext};
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub struct Cluster {
     pub under_way: Mutex<(u32, u32)>,
     /// How many commands were sent to single ranges.
     pub commands: Mutex<u32>,
-    pub cross_range_items: CrossRangeItems,
+    pub cross_range_items: CrossRangeHints,
     /// The restore points of the continuous backup, if there is one.
     pub points: Mutex<Option<StoredPoints>>,
     pub backups: Mutex<BTreeMap<String, TableBackup>>,
@@ -64,8 +64,8 @@ pub struct Cluster {
 /// When clusters begin, in milliseconds since the Unix epoch.
 const BEGAN_MS: u64 = 1_700_000_000_000;
 
-pub fn context<'a>(start: &'a [u8], end: &'a [u8], now_ms: u64) -> Context<'a> {
-    Context {
+pub fn context<'a>(start: &'a [u8], end: &'a [u8], now_ms: u64) -> EvalContext<'a> {
+    EvalContext {
         now_ms,
         uncertainty_ms: 0,
         latest_ms: now_ms,
@@ -108,7 +108,7 @@ impl Cluster {
         let command = encode(kind);
         let records = &mut *self.placement.lock();
         let reply = evaluate(
-            &PlacementModel,
+            &PlacementEvaluator,
             records,
             &command,
             b"",
@@ -218,7 +218,7 @@ impl Cluster {
     }
 
     pub fn answer_text(&self, operation: &str, body: &str) -> Result<Json, DynamoError> {
-        let caller = Caller {
+        let caller = CallerContext {
             region: "eu-north-1".into(),
             host: "localhost:8000".into(),
             access: self.access.lock().clone(),
@@ -322,7 +322,7 @@ impl Backend for Cluster {
         self
     }
 
-    fn cross_range_items(&self) -> &CrossRangeItems {
+    fn cross_range_items(&self) -> &CrossRangeHints {
         &self.cross_range_items
     }
 

@@ -7,7 +7,7 @@ use futures::executor::block_on;
 use proptest::prelude::*;
 use proptest::sample::{select, Index};
 use rangekv_router_dynamo::error::Exception;
-use rangekv_router_dynamo::{answer, target_of, Caller, OPERATIONS, TARGET};
+use rangekv_router_dynamo::{answer, target_of, CallerContext, OPERATIONS, TARGET};
 use serde_json::{json, Map, Value as Json};
 
 /// Valid requests, at least one for each operation.
@@ -483,7 +483,7 @@ fn change(json: &mut Json, at: Index, change: Change) {
 
 /// Sends a request. If it fails, the error must be the client's fault, and documented.
 fn ask(c: &Cluster, target: &str, body: &[u8]) -> Result<(), TestCaseError> {
-    let caller = Caller {
+    let caller = CallerContext {
         access: None,
         region: "eu-north-1".into(),
         host: "localhost".into(),

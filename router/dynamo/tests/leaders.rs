@@ -12,10 +12,10 @@ use rangekv_proto::internal::{Attempt, TxnReply, TxnRequest};
 use rangekv_proto::*;
 use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::retry::RetryPolicy;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::run::{TxnIo, TxnResult};
 use rangekv_router::txn::work::TxnWork;
-use rangekv_router::txn::{is_for_lock_resolver, SharedTxnState, TxnRun};
+use rangekv_router::txn::{is_for_lock_resolver, SharedTxnState, TxnCoordinator};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ pub fn transact(cluster: &Cluster, work: Box<dyn TxnWork>) -> TxnResult {
         stepped: Mutex::default(),
     };
     let mut now_ms = 0;
-    let mut run = TxnRun::new(shared.clone(), work, 5_000);
+    let mut run = TxnCoordinator::new(shared.clone(), work, 5_000);
     let io = |now_ms| TxnIo {
         now_ms,
         stores: &leaders,
@@ -187,7 +187,7 @@ impl Leaders<'_> {
     }
 }
 
-impl Stores for Leaders<'_> {
+impl StoreSender for Leaders<'_> {
     fn local(&self) -> StoreId {
         StoreId(1)
     }

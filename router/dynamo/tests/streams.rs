@@ -5,7 +5,7 @@ use super::indexes::{put, refuses, typed};
 use futures::executor::block_on;
 use rangekv_model::eval::{Evaluator, Txn};
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
-use rangekv_model_dynamo::effects::SideEffect;
+use rangekv_model_dynamo::derived_writes::DerivedWrite;
 use rangekv_model_dynamo::stream::{position_at, StreamShard, TAG};
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_router_dynamo::backend::{Backend, RangeSelector};
@@ -228,7 +228,7 @@ fn shards_close_have_children_and_go_after_a_day() {
 
     // A transaction that comes late can't append to a closed shard.
     let closed = first_shard(&cluster);
-    let late = DynamoCommand::Apply(vec![SideEffect::Change(closed, 0, "change".into())]);
+    let late = DynamoCommand::Apply(vec![DerivedWrite::Change(closed, 0, "change".into())]);
     assert_eq!(
         block_on(cluster.command(RangeSelector::At(closed.seal()), false, &late)),
         Ok(DynamoReply::OutsideRange)

@@ -10,11 +10,11 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
-use rangekv_model::eval::{Context, Evaluator, Txn, SEED_STEP};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, SEED_STEP};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedRouteCache;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::SharedTxnState;
 use rangekv_router_redis::resp::{Parser, RequestLimits};
 use rangekv_router_redis::session::{
@@ -43,7 +43,7 @@ struct State {
 impl State {
     fn evaluate(&mut self, range: &RangeDescriptor, command: &Bytes) -> Bytes {
         self.evaluations += 1;
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1_700_000_000_000,
             uncertainty_ms: 0,
             latest_ms: 1_700_000_000_000,
@@ -65,7 +65,7 @@ impl State {
     }
 }
 
-impl Stores for Store {
+impl StoreSender for Store {
     fn local(&self) -> StoreId {
         StoreId(1)
     }

@@ -132,10 +132,10 @@ mod tests {
 
     /// What the range of the libraries would answer after `FUNCTION LOAD`.
     fn record_of(code: &str) -> Bytes {
-        use rangekv_model::eval::{Context, Evaluator, Txn};
-        use rangekv_model_redis::codec::{encode_command, Protocol};
+        use rangekv_model::eval::{EvalContext, Evaluator, Txn};
+        use rangekv_model_redis::command_codec::{encode_command, RespVersion};
         use rangekv_model_redis::layout::keys::Database;
-        let context = Context {
+        let context = EvalContext {
             now_ms: 0,
             uncertainty_ms: 0,
             latest_ms: 0,
@@ -149,7 +149,7 @@ mod tests {
         let mut txn = Txn::new(&records);
         let args = [InternalCommand::Function.name(), b"LOAD", code.as_bytes()]
             .map(Bytes::copy_from_slice);
-        let command = encode_command(Protocol::Resp2, Database::ZERO, &args);
+        let command = encode_command(RespVersion::Resp2, Database::ZERO, &args);
         let reply = rangekv_model_redis::RedisModel.evaluate(&context, &command, &mut txn);
         assert_eq!(&reply[..], b"$1\r\nl\r\n");
         let mut writes = txn.into_writes();

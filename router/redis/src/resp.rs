@@ -15,7 +15,7 @@
 
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::number::parse_int;
-use rangekv_model_redis::script::words;
+use rangekv_model_redis::script::quoted_words;
 
 /// Most arguments of a command, and most bytes of an argument, from a client that must log in. As in Redis.
 const UNAUTHENTICATED_ARGS_MAX: i64 = 10;
@@ -415,7 +415,7 @@ impl Parser {
         if line.last() == Some(&b'\r') {
             line.truncate(end - 1);
         }
-        words::split(&line, args).map_err(|_| ProtocolError::UnbalancedQuotes)?;
+        quoted_words::split(&line, args).map_err(|_| ProtocolError::UnbalancedQuotes)?;
         Ok((!args.is_empty()).then_some(true))
     }
 }

@@ -19,12 +19,12 @@ mod unauthenticated;
 
 use crate::session::{RedisFrontend, SAMPLE_EVERY_MS};
 use connection::RedisClientConnection;
-use inbox::{Inbox, Mailbox, ThreadMessage};
+use inbox::{ConnectionMailbox, Inbox, ThreadMessage};
 use rangekv_net::acceptor::{Acceptor, PeerInfo};
 use rangekv_net::audit::AuditOutcome;
 use rangekv_net::poll::ports::PolledSockets;
 use rangekv_net::stream::MaybeTlsStream;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ const DRAIN: Duration = Duration::from_secs(3);
 /// What one thread of the frontend works with.
 pub struct ThreadResources {
     /// Access to stores. Responses should arrive through `ports`.
-    pub stores: Arc<dyn Stores>,
+    pub stores: Arc<dyn StoreSender>,
     /// Sockets that the thread polls besides those of its clients.
     pub ports: PolledSockets,
 }
@@ -143,12 +143,12 @@ impl ServerThreads {
     }
 
     /// The mailbox of a new connection. Threads take turns in getting connections.
-    fn mailbox(&mut self) -> Arc<Mailbox> {
+    fn mailbox(&mut self) -> Arc<ConnectionMailbox> {
         self.connections += 1;
         let id = self.connections;
         let thread = id as usize % self.inboxes.len();
         let inbox = self.inboxes[thread].clone();
-        Arc::new(Mailbox { inbox, thread, id })
+        Arc::new(ConnectionMailbox { inbox, thread, id })
     }
 
     /// Returns when all threads have ended.

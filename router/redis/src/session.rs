@@ -1,12 +1,12 @@
 //! One Redis connection without its socket: commands in, replies out, in order.
 //!
-//! Inputs are parsed commands, responses of stores, and the time. Effects go through `&dyn Stores`
+//! Inputs are parsed commands, responses of stores, and the time. Effects go through `&dyn StoreSender`
 //! and a buffer of replies. After a batch of inputs the driver calls [`pump`](Session::pump) once.
 //!
 //! A command passes these modules:
 //! 1. This one checks it, and answers it at once if it is about the connection (`commands/`).
 //! 2. `pipeline.rs` keeps it until it is answered, and decides when it may start.
-//! 3. `start.rs` chooses its kind of job (`jobs/`), and `drive.rs` gives that job its responses and the time.
+//! 3. `start.rs` chooses its kind of job (`jobs/`), and `job_driver.rs` gives that job its responses and the time.
 //! 4. `replies.rs` moves its reply into the buffer.
 //!
 //! Invariants:
@@ -20,17 +20,17 @@
 //!   [`accepts_more`](Session::accepts_more).
 
 mod acl;
-mod browser;
 mod close;
 mod command_trace;
 pub(crate) mod commands;
 mod counters;
+mod cross_protocol;
+mod database_count;
 mod deletions;
-mod drive;
 mod frontend;
 mod invalidations;
+mod job_driver;
 pub(crate) mod jobs;
-mod layout;
 pub(crate) mod pipeline;
 mod rates;
 mod recent_pushes;
@@ -41,8 +41,8 @@ mod throttle;
 mod token;
 mod usage;
 
-pub use commands::clients::{Client, ClientRegistry, ConnectionControl, ConnectionCounts};
-pub use commands::cluster::{MetaraftCommand, NodeRequest};
+pub use commands::clients::{ClientHandle, ClientRegistry, ConnectionControl, ConnectionCounts};
+pub use commands::cluster::{LocalNodeTask, MetaraftCommand};
 pub use commands::info::{human_bytes, LookupTotals};
 pub use commands::migrate::Migration;
 pub use commands::sentinel::SentinelView;
@@ -50,7 +50,7 @@ pub use commands::slots::{node_id, ClusterView, StoreView};
 pub use commands::slowlog::SlowEntry;
 pub use frontend::{ClusterMode, Config, NodeServices, RedisFrontend};
 pub use rates::SAMPLE_EVERY_MS;
-pub use usage::{ClientOrigin, ClientUsage};
+pub use usage::{ClientIdentity, ClientUsage};
 
 use acl::audit_log::AuditedCommand;
 use acl::login::LoginState;
@@ -59,7 +59,7 @@ use close::CloseState;
 use commands::clients::{ClientResources, ClientState};
 use commands::pubsub::Subscriptions;
 use commands::tracking::TrackingState;
-use commands::transaction::{MultiStep, Transaction};
+use commands::transaction::{MultiState, MultiStep};
 use commands::{info, scripting};
 use counters::SessionCounters;
 use invalidations::Invalidations;
@@ -67,15 +67,15 @@ use jobs::upload::UploadState;
 use pipeline::{CommandContext, CommandStage, PendingCommand, Pipeline};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::get_fast_path;
-use rangekv_model_redis::table::action::{LocalCommand, RouterAction, TransactionCommand};
-use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::action::{ConnectionCommand, RouterAction, TransactionCommand};
+use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_proto::ReplySink;
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::Dispatcher;
-use rangekv_router::stores::Stores;
-use rangekv_router::trace::Sampler;
+use rangekv_router::stores::StoreSender;
+use rangekv_router::trace::TraceSampler;
 use recent_pushes::PushLocation;
 pub use replies::router_error;
 use replies::ReplyBuffer;
@@ -86,7 +86,7 @@ use std::sync::Arc;
 /// One Redis connection without its socket: it takes commands, and gives their replies in order.
 pub struct Session {
     frontend: Arc<RedisFrontend>,
-    client: Arc<Client>,
+    client: Arc<ClientHandle>,
     /// Receives the responses of stores and nodes.
     sink: Arc<dyn ReplySink>,
 
@@ -102,7 +102,7 @@ pub struct Session {
     login: LoginState,
     /// `None` = the user has no limit.
     throttle: Option<throttle::Throttle>,
-    transaction: Transaction,
+    transaction: MultiState,
     pubsub: Subscriptions,
     tracking: TrackingState,
     invalidations: Invalidations,
@@ -120,7 +120,7 @@ pub struct Session {
 struct Telemetry {
     tally: SessionCounters,
     /// Chooses the commands that are traced.
-    sampler: Sampler,
+    sampler: TraceSampler,
     /// Unanswered commands for the audit log, in order.
     audited: VecDeque<AuditedCommand>,
     /// Unanswered commands that delete, in order.
@@ -141,7 +141,7 @@ impl Session {
     /// [`on_response`](Self::on_response). `seed` decides what `RANDOMKEY` finds.
     pub fn new(
         frontend: Arc<RedisFrontend>,
-        client: Arc<Client>,
+        client: Arc<ClientHandle>,
         sink: Arc<dyn ReplySink>,
         seed: u64,
     ) -> Self {
@@ -149,8 +149,8 @@ impl Session {
             Dispatcher::new(frontend.cache.clone(), sink.clone(), frontend.config.policy);
         calls.name_writes(frontend.transactions.names.clone());
         let sampler = match &frontend.tracer {
-            Some(tracer) => Sampler::new(tracer.share(), tracer.seed()),
-            None => Sampler::new(0.0, 0),
+            Some(tracer) => TraceSampler::new(tracer.share(), tracer.seed()),
+            None => TraceSampler::new(0.0, 0),
         };
         let mut session = Session {
             input: UploadState::default(),
@@ -161,7 +161,7 @@ impl Session {
             state: ClientState::default(),
             login: LoginState::new(&frontend, client.id, client.since_ms),
             throttle: None,
-            transaction: Transaction::default(),
+            transaction: MultiState::default(),
             pubsub: Subscriptions::new(frontend.pubsub.clone(), client.id),
             tracking: TrackingState::new(frontend.pubsub.clone(), client.id),
             invalidations: Invalidations::default(),
@@ -209,7 +209,7 @@ impl Session {
     }
 
     /// Takes in a command. `args` must not be empty; its content afterwards is unspecified.
-    pub fn execute(&mut self, args: &mut Vec<Bytes>, now_ms: u64, stores: &dyn Stores) {
+    pub fn execute(&mut self, args: &mut Vec<Bytes>, now_ms: u64, stores: &dyn StoreSender) {
         self.follow_users();
         if self.ending.is_closing {
             return;
@@ -220,7 +220,7 @@ impl Session {
             return;
         }
         let is_client =
-            found.is_some_and(|spec| spec.action == RouterAction::Local(LocalCommand::Client));
+            found.is_some_and(|spec| spec.action == RouterAction::Local(ConnectionCommand::Client));
         if is_client && self.look_up_target(args, now_ms, stores) {
             return;
         }
@@ -233,7 +233,7 @@ impl Session {
         found: Option<&'static CommandSpec>,
         args: &mut Vec<Bytes>,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) {
         self.follow_layout();
         let context = self.context();
@@ -245,7 +245,7 @@ impl Session {
         if mark.is_some() {
             self.begin_trace(mark, found);
         }
-        if found.is_none() && browser::is_http(&args[0]) {
+        if found.is_none() && cross_protocol::is_http(&args[0]) {
             return self.cut_http(now_ms);
         }
         let context = CommandContext { command, ..context };
@@ -309,7 +309,7 @@ impl Session {
             }
         }
         match spec.action {
-            RouterAction::Local(LocalCommand::Info) if info::shows(args, info::KEYSPACE) => {}
+            RouterAction::Local(ConnectionCommand::Info) if info::shows(args, info::KEYSPACE) => {}
             RouterAction::Local(action) => {
                 return self.answer_here(action, args, context, began_us, now_ms)
             }
@@ -344,7 +344,7 @@ impl Session {
         &mut self,
         command: &mut PendingCommand,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         let joins_batch = self.expects_batch
             && !self.input.is_last_received
@@ -362,7 +362,7 @@ impl Session {
     #[inline]
     fn out_of_memory(&self, spec: &CommandSpec, args: &[Bytes]) -> Option<Bytes> {
         let full = (!spec.is_readonly()).then(|| self.frontend.node.full_databases())?;
-        rangekv_model_redis::cache::refusal(full, self.state.db, spec, args)
+        rangekv_model_redis::eviction::refusal(full, self.state.db, spec, args)
     }
 
     /// The command that is being taken in. Takes `args`.
@@ -395,7 +395,7 @@ impl Session {
     /// Answers a command about the connection.
     fn answer_here(
         &mut self,
-        action: LocalCommand,
+        action: ConnectionCommand,
         args: &[Bytes],
         context: CommandContext,
         began_us: Option<u64>,
@@ -406,8 +406,8 @@ impl Session {
         self.end_lap(began_us, args);
         // `RESET` and `CLIENT REPLY` also decide whether their own reply is sent.
         let muted = match action {
-            LocalCommand::Reset => is_skipped,
-            LocalCommand::Client if args[1].eq_ignore_ascii_case(b"reply") => {
+            ConnectionCommand::Reset => is_skipped,
+            ConnectionCommand::Client if args[1].eq_ignore_ascii_case(b"reply") => {
                 self.state.muted || self.state.skip_one
             }
             _ => context.muted,
@@ -416,7 +416,7 @@ impl Session {
     }
 
     /// Handles the deadlines that have passed. The jobs get the time from the next [`pump`](Self::pump).
-    pub fn on_timer(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub fn on_timer(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         let mut outcomes = Vec::new();
         self.calls.on_timer(now_ms, stores, &mut outcomes);
         for outcome in outcomes {
@@ -442,7 +442,7 @@ impl Session {
 
     /// Starts the commands that can start, sends their requests, and moves finished replies to
     /// [`replies`](Self::replies). Called once after each batch of inputs.
-    pub fn pump(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub fn pump(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         self.telemetry.lap_us = None;
         self.follow_users();
         self.follow_layout();

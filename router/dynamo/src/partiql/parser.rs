@@ -2,14 +2,14 @@
 //!
 //! The crate `partiql-parser` does not fit: it parses queries, but no `INSERT`, `UPDATE` or `DELETE`.
 //!
-//! Invariant: brackets and operators are bounded, so no [`Term`] is too deep for the functions that recurse over it.
+//! Invariant: brackets and operators are bounded, so no [`PartiqlExpr`] is too deep for the functions that recurse over it.
 
 use super::lexer::{malformed, tokens, Token};
-use super::statement::{Columns, Statement, StatementAction, Term};
-use super::{invalid, writer, Result};
+use super::statement::{PartiqlExpr, SelectList, Statement, StatementAction};
+use super::{invalid, to_expressions, Result};
 use crate::error::{invalid_parameter, DynamoError};
 use crate::request::check_table_name;
-use rangekv_model_dynamo::expr::path::{Path, PathStep};
+use rangekv_model_dynamo::expr::path::{DocumentPath, PathStep};
 use rangekv_model_dynamo::expr::{too_many_operators, OPERATORS_MAX};
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::value::{DynamoValue, Item};
@@ -63,7 +63,7 @@ pub fn parse(text: &str, parameters: Vec<DynamoValue>) -> Result<Statement> {
     if check_table_name(&statement.table).is_err() {
         return invalid("Table name should be within the length [3, 255] and only contain 'a-z', 'A-Z', '0-9', '-', '_', '.'.");
     }
-    writer::check(&statement.action)?;
+    to_expressions::check(&statement.action)?;
     Ok(statement)
 }
 
@@ -115,7 +115,7 @@ impl<'a> Parser<'a> {
 
     fn select(&mut self) -> Result<Statement> {
         self.refuse_clauses(&["DISTINCT", "VALUE"])?;
-        let mut columns = Columns::default();
+        let mut columns = SelectList::default();
         if !self.accept("*") {
             for path in self.separated(",", Self::column)? {
                 columns.push(path)?;
@@ -145,12 +145,12 @@ impl<'a> Parser<'a> {
             action: StatementAction::Select { columns, order },
             table,
             index,
-            clauses: writer::clauses(filter)?,
+            clauses: to_expressions::clauses(filter)?,
             returning: None,
         })
     }
 
-    fn column(&mut self) -> Result<Path> {
+    fn column(&mut self) -> Result<DocumentPath> {
         if self.is_call() || matches!(self.peek(), Token::Text(_) | Token::Number(_)) {
             return invalid(format!("Unexpected path component at {}", self.place()));
         }
@@ -216,9 +216,9 @@ impl<'a> Parser<'a> {
         &mut self,
         table: String,
         action: StatementAction,
-        filter: Option<Term>,
+        filter: Option<PartiqlExpr>,
     ) -> Result<Statement> {
-        let clauses = writer::clauses(filter)?;
+        let clauses = to_expressions::clauses(filter)?;
         let returning = self.optional("RETURNING", |it| it.returning(&action))?;
         Ok(Statement {
             action,
@@ -248,7 +248,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn filter(&mut self) -> Result<Option<Term>> {
+    fn filter(&mut self) -> Result<Option<PartiqlExpr>> {
         self.operators = 0;
         self.optional("WHERE", Self::term)
     }
@@ -269,16 +269,19 @@ impl<'a> Parser<'a> {
 
     // ---- Terms, from the weakest operator to the strongest
 
-    fn term(&mut self) -> Result<Term> {
+    fn term(&mut self) -> Result<PartiqlExpr> {
         self.nested(|parser| {
             let any = parser.separated("OR", |parser| {
-                Ok(joined(parser.separated("AND", Self::negation)?, Term::And))
+                Ok(joined(
+                    parser.separated("AND", Self::negation)?,
+                    PartiqlExpr::And,
+                ))
             })?;
-            Ok(joined(any, Term::Or))
+            Ok(joined(any, PartiqlExpr::Or))
         })
     }
 
-    fn negation(&mut self) -> Result<Term> {
+    fn negation(&mut self) -> Result<PartiqlExpr> {
         let mut count = 0;
         while self.accept("NOT") {
             self.count_operator()?;
@@ -286,11 +289,11 @@ impl<'a> Parser<'a> {
         }
         let left = self.arithmetic()?;
         let term = self.predicate(left)?;
-        Ok((0..count).fold(term, |term, _| Term::Not(term.into())))
+        Ok((0..count).fold(term, |term, _| PartiqlExpr::Not(term.into())))
     }
 
     /// The comparison that begins with `left`; `left` itself if none follows.
-    fn predicate(&mut self, left: Term) -> Result<Term> {
+    fn predicate(&mut self, left: PartiqlExpr) -> Result<PartiqlExpr> {
         if let Some(symbol) = self.one_of(&["=", "<>", "!=", "<", "<=", ">", ">="]) {
             let symbol = if symbol == "!=" { "<>" } else { symbol };
             return Ok(compared(symbol, left, self.arithmetic()?));
@@ -303,17 +306,21 @@ impl<'a> Parser<'a> {
             Some("BETWEEN") => {
                 let low = self.arithmetic()?;
                 self.expect("AND", "Expected AND after BETWEEN")?;
-                Term::Between([left, low, self.arithmetic()?].into())
+                PartiqlExpr::Between([left, low, self.arithmetic()?].into())
             }
-            Some("IN") => Term::In(left.into(), self.candidates()?),
-            Some(other) => return writer::unsupported("Condition", other),
+            Some("IN") => PartiqlExpr::In(left.into(), self.candidates()?),
+            Some(other) => return to_expressions::unsupported("Condition", other),
             None if not => return Err(malformed("Expected BETWEEN or IN after NOT")),
             None => left,
         };
-        Ok(if not { Term::Not(term.into()) } else { term })
+        Ok(if not {
+            PartiqlExpr::Not(term.into())
+        } else {
+            term
+        })
     }
 
-    fn type_test(&mut self, left: Term) -> Result<Term> {
+    fn type_test(&mut self, left: PartiqlExpr) -> Result<PartiqlExpr> {
         let not = self.accept("NOT");
         if self.accept("MISSING") {
             let function = if not {
@@ -321,19 +328,23 @@ impl<'a> Parser<'a> {
             } else {
                 "attribute_not_exists"
             };
-            return Ok(Term::Call(function.into(), vec![left]));
+            return Ok(PartiqlExpr::Call(function.into(), vec![left]));
         }
         let Some((_, kind)) = TYPES.iter().find(|(name, _)| self.accept(name)) else {
             let names = TYPES.map(|(name, _)| name).join(", ");
             return Err(malformed(&format!("Expected type name: MISSING, {names}")));
         };
-        let kind = Term::Value(DynamoValue::S((*kind).into()));
-        let test = Term::Call("attribute_type".into(), vec![left, kind]);
-        Ok(if not { Term::Not(test.into()) } else { test })
+        let kind = PartiqlExpr::Value(DynamoValue::S((*kind).into()));
+        let test = PartiqlExpr::Call("attribute_type".into(), vec![left, kind]);
+        Ok(if not {
+            PartiqlExpr::Not(test.into())
+        } else {
+            test
+        })
     }
 
     /// The list after `IN`.
-    fn candidates(&mut self) -> Result<Vec<Term>> {
+    fn candidates(&mut self) -> Result<Vec<PartiqlExpr>> {
         let list = match self.one_of(&["[", "(", "<<"]) {
             Some("[") => self.list("]", Self::term)?,
             Some("(") => self.list(")", Self::term)?,
@@ -346,17 +357,17 @@ impl<'a> Parser<'a> {
         Ok(list)
     }
 
-    fn arithmetic(&mut self) -> Result<Term> {
+    fn arithmetic(&mut self) -> Result<PartiqlExpr> {
         let mut left = self.operand()?;
         // All but the first two are refused later, so their precedence does not matter.
         while let Some(symbol) = self.one_of(&["+", "-", "*", "/", "%", "||"]) {
             self.count_operator()?;
-            left = Term::Arithmetic(symbol, [left, self.operand()?].into());
+            left = PartiqlExpr::Arithmetic(symbol, [left, self.operand()?].into());
         }
         Ok(left)
     }
 
-    fn operand(&mut self) -> Result<Term> {
+    fn operand(&mut self) -> Result<PartiqlExpr> {
         if self.accept("(") {
             let inner = self.term()?;
             self.close(")")?;
@@ -364,16 +375,16 @@ impl<'a> Parser<'a> {
         } else if self.is_call() {
             let name = self.name("Expected a function")?.to_ascii_lowercase();
             self.take();
-            Ok(Term::Call(name, self.list(")", Self::term)?))
+            Ok(PartiqlExpr::Call(name, self.list(")", Self::term)?))
         } else if self.peek_name().is_some() {
-            self.path().map(Term::Path)
+            self.path().map(PartiqlExpr::Path)
         } else {
-            self.value().map(Term::Value)
+            self.value().map(PartiqlExpr::Value)
         }
     }
 
-    fn path(&mut self) -> Result<Path> {
-        let mut path = Path::of(self.name(self.unexpected())?);
+    fn path(&mut self) -> Result<DocumentPath> {
+        let mut path = DocumentPath::of(self.name(self.unexpected())?);
         while let Some(symbol) = self.one_of(&[".", "["]) {
             if symbol == "." {
                 path.steps
@@ -597,24 +608,24 @@ impl<'a> Parser<'a> {
 }
 
 /// A comparison. That of a function with `TRUE` or `FALSE` becomes the function itself, or its negation.
-fn compared(symbol: &'static str, left: Term, right: Term) -> Term {
-    let is_test = |term: &Term| matches!(term, Term::Call(name, _) if name != "size");
+fn compared(symbol: &'static str, left: PartiqlExpr, right: PartiqlExpr) -> PartiqlExpr {
+    let is_test = |term: &PartiqlExpr| matches!(term, PartiqlExpr::Call(name, _) if name != "size");
     match (symbol, left, right) {
-        ("=" | "<>", test, Term::Value(DynamoValue::Bool(wanted)))
-        | ("=" | "<>", Term::Value(DynamoValue::Bool(wanted)), test)
+        ("=" | "<>", test, PartiqlExpr::Value(DynamoValue::Bool(wanted)))
+        | ("=" | "<>", PartiqlExpr::Value(DynamoValue::Bool(wanted)), test)
             if is_test(&test) =>
         {
             if wanted == (symbol == "=") {
                 test
             } else {
-                Term::Not(test.into())
+                PartiqlExpr::Not(test.into())
             }
         }
-        (_, left, right) => Term::Compare(symbol, [left, right].into()),
+        (_, left, right) => PartiqlExpr::Compare(symbol, [left, right].into()),
     }
 }
 
-fn joined(mut terms: Vec<Term>, join: fn(Vec<Term>) -> Term) -> Term {
+fn joined(mut terms: Vec<PartiqlExpr>, join: fn(Vec<PartiqlExpr>) -> PartiqlExpr) -> PartiqlExpr {
     match terms.len() {
         1 => terms.remove(0),
         _ => join(terms),

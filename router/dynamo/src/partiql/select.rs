@@ -7,12 +7,12 @@
 //! anything, so any node continues.
 
 use super::spans::{self, SortKeySpan};
-use super::statement::{Clause, Columns, Statement, StatementAction};
-use super::writer::ExpressionWriter;
+use super::statement::{SelectList, Statement, StatementAction, WhereClause};
+use super::to_expressions::ExpressionWriter;
 use super::{add_capacity, invalid, pass_on, response_of, Result};
 use crate::api::{items, pages};
 use crate::backend::Backend;
-use crate::request::Parameters;
+use crate::request::RequestParams;
 use crate::{indexes, json};
 use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
@@ -28,19 +28,19 @@ const REQUESTS_MAX: usize = 100;
 /// The plan for reading a `SELECT`.
 struct SelectPlan<'a> {
     statement: &'a Statement,
-    columns: &'a Columns,
+    columns: &'a SelectList,
     /// The keys of the table, or of the index.
     schema: KeySchema,
     /// In the order of the answer. A scan is the only read of its plan, and has no span.
     reads: Vec<Option<SortKeySpan>>,
     descending: bool,
-    at_gateway: Vec<&'a Clause>,
-    in_ranges: Vec<&'a Clause>,
+    at_gateway: Vec<&'a WhereClause>,
+    in_ranges: Vec<&'a WhereClause>,
 }
 
 /// The position at which a page begins.
 #[derive(Default)]
-struct PagePosition {
+struct SelectPageToken {
     /// An index of [`SelectPlan::reads`].
     read: usize,
     /// `ExclusiveStartKey`, or null.
@@ -51,11 +51,11 @@ struct PagePosition {
 pub async fn page<B: Backend>(
     backend: &B,
     statement: &Statement,
-    request: &Parameters<'_>,
+    request: &RequestParams<'_>,
     limit: Option<i64>,
 ) -> Result<Json> {
     let plan = SelectPlan::of(statement, schema(backend, statement, request).await?)?;
-    let mut position = PagePosition::of(request)?;
+    let mut position = SelectPageToken::of(request)?;
     let mut items_left = limit.unwrap_or(i32::MAX.into());
     let (mut response, mut rows, mut bytes) = (json!({}), Vec::new(), 0);
     for _ in 0..REQUESTS_MAX {
@@ -68,8 +68,8 @@ pub async fn page<B: Backend>(
         let passed = ["ConsistentRead", "ReturnConsumedCapacity"];
         pass_on(request, &passed, &mut read);
         let body = match span {
-            Some(_) => pages::query(backend, Parameters::of(&read)?).await?,
-            None => pages::scan(backend, Parameters::of(&read)?).await?,
+            Some(_) => pages::query(backend, RequestParams::of(&read)?).await?,
+            None => pages::scan(backend, RequestParams::of(&read)?).await?,
         };
         let mut found = response_of(&body)?;
         let outside = plan.add_rows(span.as_ref(), &mut found["Items"], &mut rows)?;
@@ -102,7 +102,7 @@ pub async fn page<B: Backend>(
 async fn schema<B: Backend>(
     backend: &B,
     statement: &Statement,
-    request: &Parameters<'_>,
+    request: &RequestParams<'_>,
 ) -> Result<KeySchema> {
     let (mut record, table) = items::usable(backend, &statement.table).await?;
     let Some(name) = &statement.index else {
@@ -141,7 +141,7 @@ impl<'a> SelectPlan<'a> {
             None => return invalid("Must have at least one non-optional hash key condition in WHERE clause when using ORDER BY clause."),
         };
         let is_key = |name: &&str| schema.find(name).is_some();
-        let at_gateway = |it: &&Clause| spans.is_some() && it.attributes().iter().any(is_key);
+        let at_gateway = |it: &&WhereClause| spans.is_some() && it.attributes().iter().any(is_key);
         let (at_gateway, in_ranges) = statement.clauses.iter().partition(at_gateway);
         let reads = spans.map_or(vec![None], |spans| spans.into_iter().map(Some).collect());
         Ok(SelectPlan {
@@ -228,27 +228,27 @@ fn sort(spans: &mut [SortKeySpan], order: &[(String, bool)], schema: &KeySchema)
     Ok(descending)
 }
 
-impl PagePosition {
-    fn of(request: &Parameters<'_>) -> Result<PagePosition> {
+impl SelectPageToken {
+    fn of(request: &RequestParams<'_>) -> Result<SelectPageToken> {
         let Some(token) = request.text("NextToken")? else {
-            return Ok(PagePosition::default());
+            return Ok(SelectPageToken::default());
         };
         let bytes = BASE64.decode(token).unwrap_or_default();
         match serde_json::from_slice::<(String, usize, Json)>(&bytes) {
             Ok((made_for, read, after)) if made_for == digest(request) => {
-                Ok(PagePosition { read, after })
+                Ok(SelectPageToken { read, after })
             }
             Ok(_) => invalid("NextToken does not match request"),
             Err(_) => invalid("Invalid NextToken"),
         }
     }
 
-    fn token(&self, request: &Parameters<'_>) -> String {
+    fn token(&self, request: &RequestParams<'_>) -> String {
         BASE64.encode(json!([digest(request), self.read, self.after]).to_string())
     }
 }
 
-fn digest(request: &Parameters<'_>) -> String {
+fn digest(request: &RequestParams<'_>) -> String {
     let asked = json!([request.get("Statement"), request.get("Parameters")]);
     format!("{:x}", keys::digest(asked.to_string().as_bytes()))
 }

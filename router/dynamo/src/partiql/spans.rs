@@ -3,9 +3,9 @@
 //! Invariants: every item that fulfils the `WHERE` lies in a span, and no item lies in two. A span may hold other items
 //! as well, so the `WHERE` is still evaluated for each.
 
-use super::single::check_type;
-use super::statement::{is_attribute, Clause};
-use super::writer::ExpressionWriter;
+use super::single_item::check_type;
+use super::statement::{is_attribute, WhereClause};
+use super::to_expressions::ExpressionWriter;
 use super::{invalid, Result};
 use crate::error::invalid_parameter;
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
@@ -27,8 +27,8 @@ const TOO_MANY: &str = "Too many decomposed read operations for a given query.";
 pub struct SortKeySpan {
     /// `None` = every partition. [`of`] returns no such span.
     pub partition: Option<KeyAttributeValue>,
-    low: Cut,
-    high: Cut,
+    low: SortKeyBound,
+    high: SortKeyBound,
 }
 
 /// The value of a key attribute. Only values of the same type are ever compared.
@@ -49,26 +49,26 @@ impl PartialOrd for KeyAttributeValue {
 
 /// A place between two sort keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Cut {
+enum SortKeyBound {
     First,
-    At(KeyAttributeValue, BoundSide),
+    At(KeyAttributeValue, BeforeOrAfter),
     Last,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum BoundSide {
+enum BeforeOrAfter {
     Before,
     After,
 }
 
 const EVERYTHING: SortKeySpan = SortKeySpan {
     partition: None,
-    low: Cut::First,
-    high: Cut::Last,
+    low: SortKeyBound::First,
+    high: SortKeyBound::Last,
 };
 
 /// Whether a `WHERE` lists the values that the partition key, called `name`, may have.
-pub fn is_keyed(clauses: &[Clause], name: &str) -> bool {
+pub fn is_keyed(clauses: &[WhereClause], name: &str) -> bool {
     clauses
         .iter()
         .any(|clause| names_partitions(&clause.condition, name))
@@ -76,7 +76,7 @@ pub fn is_keyed(clauses: &[Clause], name: &str) -> bool {
 
 /// The spans of a `WHERE`; `None` if it does not name the partitions. Partitions come in the order of the statement,
 /// and the spans of one partition in ascending order.
-pub fn of(clauses: &[Clause], schema: &KeySchema) -> Result<Option<Vec<SortKeySpan>>> {
+pub fn of(clauses: &[WhereClause], schema: &KeySchema) -> Result<Option<Vec<SortKeySpan>>> {
     if !is_keyed(clauses, &schema.partition.name) {
         return Ok(None);
     }
@@ -100,13 +100,17 @@ impl SortKeySpan {
         }
         let mut value = |key: &KeyAttributeValue| writer.value(&key.0);
         let bounds = match (&self.low, &self.high) {
-            (Cut::At(low, _), Cut::At(high, _)) => {
+            (SortKeyBound::At(low, _), SortKeyBound::At(high, _)) => {
                 Some(format!("BETWEEN {} AND {}", value(low), value(high)))
             }
-            (Cut::At(low, BoundSide::Before), _) => Some(format!(">= {}", value(low))),
-            (Cut::At(low, BoundSide::After), _) => Some(format!("> {}", value(low))),
-            (_, Cut::At(high, BoundSide::Before)) => Some(format!("< {}", value(high))),
-            (_, Cut::At(high, BoundSide::After)) => Some(format!("<= {}", value(high))),
+            (SortKeyBound::At(low, BeforeOrAfter::Before), _) => Some(format!(">= {}", value(low))),
+            (SortKeyBound::At(low, BeforeOrAfter::After), _) => Some(format!("> {}", value(low))),
+            (_, SortKeyBound::At(high, BeforeOrAfter::Before)) => {
+                Some(format!("< {}", value(high)))
+            }
+            (_, SortKeyBound::At(high, BeforeOrAfter::After)) => {
+                Some(format!("<= {}", value(high)))
+            }
             _ => None,
         };
         if let (Some(sort), Some(bounds)) = (&schema.sort, bounds) {
@@ -118,13 +122,15 @@ impl SortKeySpan {
     /// Whether an item of the span's partition lies in the span.
     pub fn contains(&self, schema: &KeySchema, item: &Item) -> bool {
         let sort = schema.sort.as_ref().and_then(|sort| item.get(&sort.name));
-        sort.is_none_or(|value| (&self.low..&self.high).contains(&&cut(value, BoundSide::Before)))
+        sort.is_none_or(|value| {
+            (&self.low..&self.high).contains(&&cut(value, BeforeOrAfter::Before))
+        })
     }
 
     /// Whether all items of the span have the same key.
     pub fn is_point(&self, schema: &KeySchema) -> bool {
         schema.sort.is_none()
-            || matches!((&self.low, &self.high), (Cut::At(low, _), Cut::At(high, _)) if low == high)
+            || matches!((&self.low, &self.high), (SortKeyBound::At(low, _), SortKeyBound::At(high, _)) if low == high)
     }
 }
 
@@ -194,13 +200,16 @@ fn comparison(
         });
     }
     let (low, high) = match comparator {
-        Comparator::Eq => (cut(value, BoundSide::Before), cut(value, BoundSide::After)),
+        Comparator::Eq => (
+            cut(value, BeforeOrAfter::Before),
+            cut(value, BeforeOrAfter::After),
+        ),
         // A key condition takes no empty value.
         _ if value.length() == Some(0) => return Ok(EVERYTHING),
-        Comparator::Lt => (Cut::First, cut(value, BoundSide::Before)),
-        Comparator::Le => (Cut::First, cut(value, BoundSide::After)),
-        Comparator::Gt => (cut(value, BoundSide::After), Cut::Last),
-        Comparator::Ge => (cut(value, BoundSide::Before), Cut::Last),
+        Comparator::Lt => (SortKeyBound::First, cut(value, BeforeOrAfter::Before)),
+        Comparator::Le => (SortKeyBound::First, cut(value, BeforeOrAfter::After)),
+        Comparator::Gt => (cut(value, BeforeOrAfter::After), SortKeyBound::Last),
+        Comparator::Ge => (cut(value, BeforeOrAfter::Before), SortKeyBound::Last),
         Comparator::Ne => return Ok(EVERYTHING),
     };
     Ok(SortKeySpan {
@@ -210,8 +219,8 @@ fn comparison(
     })
 }
 
-fn cut(value: &DynamoValue, side: BoundSide) -> Cut {
-    Cut::At(KeyAttributeValue(value.clone()), side)
+fn cut(value: &DynamoValue, side: BeforeOrAfter) -> SortKeyBound {
+    SortKeyBound::At(KeyAttributeValue(value.clone()), side)
 }
 
 /// The least value that is greater than all values with this prefix, if there is one.
@@ -224,10 +233,8 @@ fn after_prefix(prefix: &DynamoValue) -> Option<DynamoValue> {
             Some(DynamoValue::S(text))
         }
         DynamoValue::B(bytes) => {
-            let last = bytes.iter().rposition(|byte| *byte != u8::MAX)?;
-            Some(DynamoValue::B(
-                [&bytes[..last], &[bytes[last] + 1]].concat().into(),
-            ))
+            let end = rangekv_model_dynamo::keys::after_prefix(bytes);
+            (!end.is_empty()).then_some(DynamoValue::B(end))
         }
         _ => None,
     }

@@ -3,7 +3,7 @@
 use super::{invalid, Result};
 use crate::json::{self, value_json};
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
-use rangekv_model_dynamo::expr::path::{Path, PathStep};
+use rangekv_model_dynamo::expr::path::{DocumentPath, PathStep};
 use rangekv_model_dynamo::value::{DynamoValue, Item};
 use serde_json::Value as Json;
 
@@ -15,7 +15,7 @@ pub struct Statement {
     /// Only `SELECT` and `EXISTS` have one.
     pub index: Option<String>,
     /// The parts of `WHERE`. All of them must hold.
-    pub clauses: Vec<Clause>,
+    pub clauses: Vec<WhereClause>,
     /// `RETURNING`, as a value of the parameter `ReturnValues`.
     pub returning: Option<&'static str>,
 }
@@ -24,14 +24,14 @@ pub struct Statement {
 pub enum StatementAction {
     /// `order` has the attributes of `ORDER BY`, and whether each is descending.
     Select {
-        columns: Columns,
+        columns: SelectList,
         order: Vec<(String, bool)>,
     },
     /// `EXISTS(SELECT …)`, the condition check of a transaction.
     Exists,
     Insert(Item),
     /// Paths and what they are set to; `None` = `REMOVE`.
-    Update(Vec<(Path, Option<Term>)>),
+    Update(Vec<(DocumentPath, Option<PartiqlExpr>)>),
     Delete,
 }
 
@@ -49,28 +49,28 @@ impl StatementAction {
 }
 
 /// An expression of PartiQL, whether or not DynamoDB allows it in its place.
-pub enum Term {
-    Path(Path),
+pub enum PartiqlExpr {
+    Path(DocumentPath),
     Value(DynamoValue),
     /// A function, named in lower case. `IS` becomes one, too.
-    Call(String, Vec<Term>),
+    Call(String, Vec<PartiqlExpr>),
     /// `+`, `-`, or an operator of this kind that DynamoDB refuses.
-    Arithmetic(&'static str, Box<[Term; 2]>),
-    Compare(&'static str, Box<[Term; 2]>),
-    Between(Box<[Term; 3]>),
-    In(Box<Term>, Vec<Term>),
-    Not(Box<Term>),
-    And(Vec<Term>),
-    Or(Vec<Term>),
+    Arithmetic(&'static str, Box<[PartiqlExpr; 2]>),
+    Compare(&'static str, Box<[PartiqlExpr; 2]>),
+    Between(Box<[PartiqlExpr; 3]>),
+    In(Box<PartiqlExpr>, Vec<PartiqlExpr>),
+    Not(Box<PartiqlExpr>),
+    And(Vec<PartiqlExpr>),
+    Or(Vec<PartiqlExpr>),
 }
 
 /// A part of `WHERE`: as it was written, and as it is evaluated.
-pub struct Clause {
-    pub term: Term,
+pub struct WhereClause {
+    pub term: PartiqlExpr,
     pub condition: Condition,
 }
 
-impl Clause {
+impl WhereClause {
     /// The value, if the clause says that `attribute` equals it.
     pub fn equality(&self, attribute: &str) -> Option<&DynamoValue> {
         match &self.condition {
@@ -102,11 +102,11 @@ pub fn is_attribute(operand: &Operand, name: &str) -> bool {
 
 /// The paths after `SELECT`, with the names under which they are answered. Empty for `*`.
 #[derive(Clone, Default)]
-pub struct Columns(Vec<(String, Path)>);
+pub struct SelectList(Vec<(String, DocumentPath)>);
 
-impl Columns {
+impl SelectList {
     /// Adds a column. Its name is the end of the path: `c` for `a.b.c`, and `b[1]` for `a.b[1]`.
-    pub fn push(&mut self, path: Path) -> Result<()> {
+    pub fn push(&mut self, path: DocumentPath) -> Result<()> {
         let steps = path.steps.iter();
         let name = steps.fold(path.attribute.clone(), |name, step| match step {
             PathStep::Name(inner) => inner.clone(),
@@ -120,7 +120,7 @@ impl Columns {
     }
 
     /// The paths, in the order of the statement.
-    pub fn paths(&self) -> impl Iterator<Item = &Path> {
+    pub fn paths(&self) -> impl Iterator<Item = &DocumentPath> {
         self.0.iter().map(|(_, path)| path)
     }
 
@@ -130,8 +130,9 @@ impl Columns {
             return Ok(item);
         }
         let item = json::stored_item(&item)?;
-        let cell =
-            |(name, path): &(String, Path)| Some((name.clone(), value_json(path.find(&item)?)));
+        let cell = |(name, path): &(String, DocumentPath)| {
+            Some((name.clone(), value_json(path.find(&item)?)))
+        };
         Ok(Json::Object(self.0.iter().filter_map(cell).collect()))
     }
 }

@@ -7,8 +7,8 @@ use super::{arn, enabled, is_over, label, seal, Result};
 use crate::backend::{ask_next, not_understood, Backend};
 use crate::error::{invalid, DynamoError, Exception};
 use crate::json::item_json;
-use crate::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
-use crate::{table, Caller};
+use crate::request::{check_table_name, constraint, missing, table_of_arn, RequestParams};
+use crate::{table, CallerContext};
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
 use rangekv_model_dynamo::stream::{
@@ -33,7 +33,7 @@ const ITERATOR_MS: u64 = 15 * 60 * 1000;
 const DIGITS: usize = 34;
 
 /// The contents of a shard iterator.
-struct IteratorPosition<'a> {
+struct ShardIteratorState<'a> {
     table: &'a str,
     shard: StreamShard,
     /// The first position that is not read yet.
@@ -41,7 +41,7 @@ struct IteratorPosition<'a> {
     issued_ms: u64,
 }
 
-impl IteratorPosition<'_> {
+impl ShardIteratorState<'_> {
     fn text(&self) -> String {
         let StreamShard { generation, number } = self.shard;
         format!(
@@ -50,10 +50,10 @@ impl IteratorPosition<'_> {
         )
     }
 
-    fn parse(text: &str) -> Option<IteratorPosition<'_>> {
+    fn parse(text: &str) -> Option<ShardIteratorState<'_>> {
         let mut parts = text.splitn(5, '/');
         let is_position = |at: &u128| *at <= position_at(CLOSED_MS);
-        Some(IteratorPosition {
+        Some(ShardIteratorState {
             table: check_table_name(parts.next()?).ok()?,
             shard: StreamShard {
                 generation: parts.next()?.parse().ok()?,
@@ -67,7 +67,7 @@ impl IteratorPosition<'_> {
 
 /// The name of the only table whose changes an iterator can read; `None` if the text is no iterator.
 pub fn table_of_iterator(text: &str) -> Option<&str> {
-    Some(IteratorPosition::parse(text)?.table)
+    Some(ShardIteratorState::parse(text)?.table)
 }
 
 /// The name of the table in a stream's ARN, and the stream's label.
@@ -81,8 +81,8 @@ pub fn parse_arn(text: &str) -> Result<(&str, &str)> {
 /// ListStreams.
 pub async fn list<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let limit = limit(&request)?;
     let only = request.optional_table_name("TableName")?;
@@ -116,8 +116,8 @@ pub async fn list<B: Backend>(
 /// DescribeStream.
 pub async fn describe<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let limit = limit(&request)?;
     let after = request.text("ExclusiveStartShardId")?;
@@ -182,7 +182,7 @@ fn shards(record: &TableRecord, stream: &StreamRecord, now_ms: u64) -> Vec<Json>
 }
 
 /// GetShardIterator.
-pub async fn iterator<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+pub async fn iterator<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<Json> {
     let id = request.required_text("ShardId")?;
     request.required("ShardIteratorType")?;
     let kinds = [
@@ -225,7 +225,7 @@ pub async fn iterator<B: Backend>(backend: &B, request: Parameters<'_>) -> Resul
         _ if kind == "LATEST" => position_at(seal(backend, shard, false).await?),
         _ => 0,
     };
-    let cursor = IteratorPosition {
+    let cursor = ShardIteratorState {
         table: table::name(&record),
         shard,
         position,
@@ -237,13 +237,13 @@ pub async fn iterator<B: Backend>(backend: &B, request: Parameters<'_>) -> Resul
 /// GetRecords.
 pub async fn records<B: Backend>(
     backend: &B,
-    caller: &Caller,
-    request: Parameters<'_>,
+    caller: &CallerContext,
+    request: RequestParams<'_>,
 ) -> Result<Json> {
     let limit = request.bounded("Limit", 1, RECORDS_MAX)?;
     let limit = limit.unwrap_or(RECORDS_MAX) as usize;
     let text = request.required_text("ShardIterator")?;
-    let mut cursor = IteratorPosition::parse(text)
+    let mut cursor = ShardIteratorState::parse(text)
         .ok_or_else(|| DynamoError::validation(format!("Invalid ShardIterator: {text}")))?;
     if backend.now_ms() > cursor.issued_ms.saturating_add(ITERATOR_MS) {
         let why = "Iterator expired: an iterator is valid for 15 minutes";
@@ -351,7 +351,7 @@ fn record_json(
 /// The stream that `StreamArn` names, and its table, as the catalog has them now.
 async fn find<B: Backend>(
     backend: &B,
-    request: &Parameters<'_>,
+    request: &RequestParams<'_>,
 ) -> Result<(TableRecord, StreamRecord)> {
     let text = request.required_text("StreamArn")?;
     let (name, wanted) = parse_arn(text)?;
@@ -367,7 +367,7 @@ async fn find<B: Backend>(
 /// The view type and the generation of an iterator's shard, which must belong to a table of the iterator's name.
 async fn generation_of<B: Backend>(
     backend: &B,
-    cursor: &IteratorPosition<'_>,
+    cursor: &ShardIteratorState<'_>,
 ) -> Result<(String, Generation)> {
     let is_it = |g: &&Generation| {
         g.id == cursor.shard.generation && u32::from(cursor.shard.number) < g.shards
@@ -386,7 +386,7 @@ async fn generation_of<B: Backend>(
     found.ok_or_else(|| not_found("Shard", &cursor.text()))
 }
 
-fn limit(request: &Parameters<'_>) -> Result<usize> {
+fn limit(request: &RequestParams<'_>) -> Result<usize> {
     let limit = request.bounded("Limit", 1, i32::MAX.into())?;
     Ok(limit.unwrap_or(LISTED_MAX).min(LISTED_MAX) as usize)
 }

@@ -10,7 +10,7 @@ pub mod api;
 
 use super::backend::{not_understood, Backend, RangeSelector};
 use super::error::{invalid, invalid_parameter, Result};
-use super::request::Parameters;
+use super::request::RequestParams;
 use super::{table, table_maintenance};
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
 use rangekv_model_dynamo::keys;
@@ -32,7 +32,7 @@ const SHARDS_MAX: u32 = 16;
 
 /// Makes the change that `StreamSpecification` asks for. `is_new`: the table is being created.
 pub(super) fn specify(
-    request: &Parameters<'_>,
+    request: &RequestParams<'_>,
     record: &mut TableRecord,
     now_ms: u64,
     is_new: bool,

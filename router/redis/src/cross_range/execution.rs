@@ -24,21 +24,23 @@
 //! round. An [eager](CommandExecution::eager) move gives up its transaction instead.
 
 use super::schedule::KeyUseTiming;
-use super::TxnOrigin;
+use super::TxnEvalInputs;
 use crate::reply as parse;
 use crate::session::jobs::gather::{self, ReplyMerge, ScatterGatherJob};
 use crate::session::jobs::keyspace_scan::{KeyspaceScan, PageOutcome};
 use bytes::Bytes;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::internal::serialized_value::{self, StoreEffect};
+use rangekv_model_redis::internal::serialized_value::{self, DestinationEffect};
 use rangekv_model_redis::internal::InternalCommand;
-use rangekv_model_redis::internal::{records, sub_request, upload};
+use rangekv_model_redis::internal::{raw_reads, sub_request, upload};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply;
 use rangekv_model_redis::script::{self, CrossRangeScript, RecordedReplies, ScriptProgress};
+use rangekv_model_redis::table::cross_range_plan::{
+    CrossRangePlan, DestinationKey, ValueTransferKind,
+};
 use rangekv_model_redis::table::key_specs;
-use rangekv_model_redis::table::plan::{CrossRangePlan, DestinationKey, KeyTransfer};
 use rangekv_model_redis::table::spec::{self, CommandScope, CommandSpec};
 use rangekv_model_redis::types::string::msetex::PerKeyMsetex;
 use rangekv_router::cache::Routes;
@@ -61,7 +63,7 @@ pub enum ExecutionStep {
     /// Its next step is slow. It is to be asked again on another thread, without replies.
     Offload,
     /// A script has called this command in this database, and it [asks about nodes](script::asks_nodes). It goes on with the reply.
-    Inquire(Protocol, u8, Vec<Bytes>),
+    Inquire(RespVersion, u8, Vec<Bytes>),
 }
 
 pub(super) type RoundContinuation = fn(&mut CommandExecution, Vec<Bytes>, &Routes) -> ExecutionStep;
@@ -69,7 +71,7 @@ pub(super) type RoundContinuation = fn(&mut CommandExecution, Vec<Bytes>, &Route
 /// The execution of one Redis command as rounds of sub-requests, each with its keys in one range.
 #[derive(Debug)]
 pub struct CommandExecution {
-    pub(super) protocol: Protocol,
+    pub(super) protocol: RespVersion,
     pub(super) db: Database,
     pub(super) spec: &'static CommandSpec,
     pub(super) args: Vec<Bytes>,
@@ -92,7 +94,7 @@ pub struct CommandExecution {
     fetched: BTreeMap<Bytes, Bytes>,
     /// The reply, if it does not depend on those to the last sub-requests.
     reply: Option<Bytes>,
-    origin: TxnOrigin,
+    origin: TxnEvalInputs,
     script: Option<Box<CoordinatedScript>>,
     keyspace_scan: Option<Box<KeyspaceScan>>,
 }
@@ -117,12 +119,12 @@ const ONE: Bytes = Bytes::from_static(b"1");
 impl CommandExecution {
     /// A command that has not begun. Its number of arguments is right.
     pub fn new(
-        protocol: Protocol,
+        protocol: RespVersion,
         db: Database,
         spec: &'static CommandSpec,
         args: Vec<Bytes>,
         is_alone: bool,
-        origin: TxnOrigin,
+        origin: TxnEvalInputs,
     ) -> Self {
         CommandExecution {
             protocol,
@@ -188,7 +190,9 @@ impl CommandExecution {
         let moves = matches!(plan, MoveElement | MoveLastElement | MoveMember);
         let access = move |key: usize| match plan {
             _ if !has_two_rounds => KeyUseTiming::FirstRound,
-            CrossRangePlan::Transfer(KeyTransfer::Copy) if key == 0 => KeyUseTiming::FirstRound,
+            CrossRangePlan::Transfer(ValueTransferKind::Copy) if key == 0 => {
+                KeyUseTiming::FirstRound
+            }
             CrossRangePlan::Store(_) if key != self.destination() => KeyUseTiming::FirstRound,
             _ if moves && key == 1 => KeyUseTiming::Adds(plan),
             _ if moves && self.is_eager => KeyUseTiming::FirstRound,
@@ -273,7 +277,7 @@ impl CommandExecution {
         &mut self,
         begin: impl FnOnce(&mut CommandExecution, Bytes) -> ExecutionStep,
     ) -> ExecutionStep {
-        let empty = records::evaluate_over(&self.fetched, self.protocol, self.db, &self.args);
+        let empty = raw_reads::evaluate_over(&self.fetched, self.protocol, self.db, &self.args);
         if parse::is_error(&empty) && empty != CommandError::NoSuchKey.to_reply() {
             return ExecutionStep::Reply(empty);
         }
@@ -298,7 +302,7 @@ impl CommandExecution {
     fn auxiliary_request(
         &mut self,
         lock_keys: Vec<(Bytes, bool)>,
-        protocol: Protocol,
+        protocol: RespVersion,
         db: Database,
         args: &[Bytes],
     ) -> SubRequest {
@@ -314,7 +318,7 @@ impl CommandExecution {
 
     /// A sub-request over some of the command's keys.
     fn sub_request(&mut self, of: &[u32], write: bool, args: &[Bytes]) -> SubRequest {
-        self.auxiliary_request(self.lock_keys(of, write), Protocol::Resp2, self.db, args)
+        self.auxiliary_request(self.lock_keys(of, write), RespVersion::Resp2, self.db, args)
     }
 
     /// A sub-request over one key: a command's name, the key, and other arguments.
@@ -334,7 +338,7 @@ impl CommandExecution {
         let of_key = keys::slot_and_database(&self.keys[key]);
         let number = of_key.map_or(self.db.number, |(_, db)| db.number);
         let db = Database { number, ..self.db };
-        self.auxiliary_request(lock_keys, Protocol::Resp2, db, &args)
+        self.auxiliary_request(lock_keys, RespVersion::Resp2, db, &args)
     }
 
     /// Stores a [serialized_value] at a key.
@@ -379,7 +383,7 @@ impl CommandExecution {
     // ---- EVAL
 
     fn begin_script(&mut self, routes: &Routes) -> ExecutionStep {
-        let TxnOrigin { unix_us, seed, .. } = self.origin;
+        let TxnEvalInputs { unix_us, seed, .. } = self.origin;
         let args = self.args.clone();
         let rerun = CrossRangeScript::new(self.protocol, self.db, args, unix_us, seed);
         let rerun = rerun
@@ -630,13 +634,13 @@ impl CommandExecution {
 
     // ---- RENAME, RENAMENX, COPY
 
-    fn take(&mut self, transfer: KeyTransfer) -> ExecutionStep {
-        let moves = transfer != KeyTransfer::Copy;
+    fn take(&mut self, transfer: ValueTransferKind) -> ExecutionStep {
+        let moves = transfer != ValueTransferKind::Copy;
         let is = |arg: &Bytes| arg.eq_ignore_ascii_case(b"replace");
         let replaces = match transfer {
-            KeyTransfer::Rename => true,
-            KeyTransfer::RenameIfAbsent | KeyTransfer::Move => false,
-            KeyTransfer::Copy => self.args[3..].iter().any(is),
+            ValueTransferKind::Rename => true,
+            ValueTransferKind::RenameIfAbsent | ValueTransferKind::Move => false,
+            ValueTransferKind::Copy => self.args[3..].iter().any(is),
         };
         let mut sub_requests = vec![self.on(0, moves, InternalCommand::Take.name(), &[])];
         if !replaces {
@@ -653,7 +657,7 @@ impl CommandExecution {
         let plan = self.spec.plan;
         let is = |transfer| plan == CrossRangePlan::Transfer(transfer);
         let Some(Some(value)) = parse::bulk(&replies[0]) else {
-            if is(KeyTransfer::Rename) || is(KeyTransfer::RenameIfAbsent) {
+            if is(ValueTransferKind::Rename) || is(ValueTransferKind::RenameIfAbsent) {
                 return ExecutionStep::Reply(CommandError::NoSuchKey.to_reply());
             }
             return ExecutionStep::Reply(reply::int(0));
@@ -662,11 +666,11 @@ impl CommandExecution {
             return ExecutionStep::Reply(reply::int(0));
         }
         let mut sub_requests = vec![self.put_value(1, value)];
-        if !is(KeyTransfer::Copy) {
-            let by = is(KeyTransfer::Move).then(|| Bytes::from_static(b"MOVE"));
+        if !is(ValueTransferKind::Copy) {
+            let by = is(ValueTransferKind::Move).then(|| Bytes::from_static(b"MOVE"));
             sub_requests.push(self.on(0, true, InternalCommand::Moved.name(), by.as_slice()));
         }
-        let is_rename = is(KeyTransfer::Rename);
+        let is_rename = is(ValueTransferKind::Rename);
         let reply = if is_rename {
             reply::ok()
         } else {
@@ -815,7 +819,7 @@ impl CommandExecution {
         let name = Bytes::from_static(self.spec.name.as_bytes());
         let sub_requests = groups.iter().map(|(_, of)| {
             let at = |i: &u32| self.args[self.positions[*i as usize]].clone();
-            let args = records::arguments(&name, of.iter().map(at));
+            let args = raw_reads::arguments(&name, of.iter().map(at));
             self.sub_request(of, false, &args)
         });
         ExecutionStep::More(sub_requests.collect())
@@ -830,9 +834,9 @@ impl CommandExecution {
             return ExecutionStep::Reply(unreadable());
         };
         let stored = match (parse::int(kind), parse::bulk(value)) {
-            (Some(2), Some(Some(value))) => StoreEffect::Value(value),
-            (Some(1), _) => StoreEffect::Removed,
-            _ => StoreEffect::Nothing,
+            (Some(2), Some(Some(value))) => DestinationEffect::Value(value),
+            (Some(1), _) => DestinationEffect::Removed,
+            _ => DestinationEffect::Nothing,
         };
         self.put(answer.clone(), stored)
     }
@@ -855,12 +859,12 @@ impl CommandExecution {
         self.put(answer, stored)
     }
 
-    fn put(&mut self, answer: Bytes, stored: StoreEffect) -> ExecutionStep {
+    fn put(&mut self, answer: Bytes, stored: DestinationEffect) -> ExecutionStep {
         let destination = self.destination();
         let sub_request = match stored {
-            StoreEffect::Nothing => return ExecutionStep::Reply(answer),
-            StoreEffect::Removed => self.on(destination, true, b"DEL", &[]),
-            StoreEffect::Value(value) => self.put_value(destination, value),
+            DestinationEffect::Nothing => return ExecutionStep::Reply(answer),
+            DestinationEffect::Removed => self.on(destination, true, b"DEL", &[]),
+            DestinationEffect::Value(value) => self.put_value(destination, value),
         };
         self.last(answer, vec![sub_request])
     }
@@ -882,13 +886,13 @@ impl CommandExecution {
         self.then = CommandExecution::sort;
         let sort = Bytes::from_static(b"SORT");
         let source = std::iter::once(self.args[1].clone());
-        let args = records::arguments(&sort, source);
+        let args = raw_reads::arguments(&sort, source);
         ExecutionStep::More(vec![self.sub_request(&[0], false, &args)])
     }
 
     fn sort(&mut self, replies: Vec<Bytes>, routes: &Routes) -> ExecutionStep {
         let named = self.fetch(replies);
-        let named = named.and_then(|()| records::named(&self.fetched, self.db, &self.args));
+        let named = named.and_then(|()| raw_reads::named(&self.fetched, self.db, &self.args));
         let named = match named {
             Ok(named) if named.is_empty() => return self.sorted(Vec::new(), routes),
             Ok(named) => named,
@@ -898,9 +902,9 @@ impl CommandExecution {
         let keys: Vec<Bytes> = named.iter().map(of_key).collect();
         let sub_requests = gather::group_all(routes, &keys).into_iter().map(|(_, of)| {
             let pairs = of.iter().map(|i| &named[*i as usize]);
-            let args = records::named_arguments(pairs);
+            let args = raw_reads::named_arguments(pairs);
             let lock_keys = of.iter().map(|i| keys[*i as usize].clone());
-            let command = encode_command(Protocol::Resp2, self.db, &args);
+            let command = encode_command(RespVersion::Resp2, self.db, &args);
             SubRequest::new(lock_keys, false, command)
         });
         let sub_requests = sub_requests.collect();
@@ -919,7 +923,7 @@ impl CommandExecution {
             return self.store();
         }
         let (protocol, db) = (self.protocol, self.db);
-        let reply = records::evaluate_over(&self.fetched, protocol, db, &self.args);
+        let reply = raw_reads::evaluate_over(&self.fetched, protocol, db, &self.args);
         ExecutionStep::Reply(reply)
     }
 }

@@ -7,22 +7,22 @@
 //! member = how it was sent, flags | number of watched keys | (record key | stamp) × number | (seed, command) × any number
 //! ```
 //!
-//! These are the arguments of one command in the model's [encoding](rangekv_model_redis::codec). Each command in it has its own database
+//! These are the arguments of one command in the model's [encoding](rangekv_model_redis::command_codec). Each command in it has its own database
 //! and layout.
 
 use super::{
-    are_unchanged, CrossRangeCommands, ScriptPlacement, Submission, SubmissionMode, TryMode,
-    TxnCommand, TxnOrigin,
+    are_unchanged, AttemptMode, ClientSubmission, CrossRangeCommands, ScriptPlacement,
+    SubmissionMode, TxnCommand, TxnEvalInputs,
 };
 use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::{Buf, Bytes};
 use rangekv_model_redis::acl::script_rights;
-use rangekv_model_redis::codec::{self, decode_command, encode_command};
+use rangekv_model_redis::command_codec::{self, decode_command, encode_command};
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::number::parse_int;
-use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{self, CommandScope, CommandSpec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::cache::Routes;
@@ -130,7 +130,7 @@ pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn BatchMember>> {
     let watched = exec::watched(&whole.args)?;
     let decode = |encoded: &Bytes| {
         let mut encoded = encoded.clone();
-        let origin = TxnOrigin {
+        let origin = TxnEvalInputs {
             unix_us,
             seed: encoded.try_get_u64_le().ok()?,
             author: 0,
@@ -147,7 +147,7 @@ pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn BatchMember>> {
     let commands = whole.args[2 + 2 * watched.len()..].iter().map(decode);
     let commands: Vec<TxnCommand> = commands.collect::<Option<_>>()?;
     commands.first()?;
-    let request = Submission {
+    let request = ClientSubmission {
         frontend: None,
         protocol: whole.protocol,
         watched,
@@ -159,17 +159,17 @@ pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn BatchMember>> {
 
 impl BatchMember for CrossRangeCommands {
     fn begin_in_batch(&mut self) {
-        self.reset(TryMode::Member);
+        self.reset(AttemptMode::Member);
     }
 
     /// These sub-requests take the place of the first command's own, and no command runs.
     fn begin_read(&mut self, sub_requests: &[SubRequest], routes: &Routes) -> Option<TxnNextStep> {
         let sub_request = |SubRequest { lock_keys, command }: &SubRequest| SubRequest {
             lock_keys: lock_keys.clone(),
-            command: command.slice_ref(codec::split_author(command).1),
+            command: command.slice_ref(command_codec::split_author(command).1),
         };
         self.request.watched.is_empty().then(|| {
-            self.reset(TryMode::Optimistic);
+            self.reset(AttemptMode::Optimistic);
             self.current.at = self.commands.len();
             self.add(0, sub_requests.iter().map(sub_request).collect(), routes);
             self.send(true, routes)
@@ -185,7 +185,8 @@ impl BatchMember for CrossRangeCommands {
     /// script and command.
     fn fingerprints(&self, sub_request: &SubRequest) -> Option<[u64; 2]> {
         let command = &sub_request.command;
-        let command = decode_command(&command.slice_ref(codec::split_author(command).1)).ok()?;
+        let command =
+            decode_command(&command.slice_ref(command_codec::split_author(command).1)).ok()?;
         let name = command.args.first()?;
         // The gateway reads the replies to its other internal commands as records, and trusts them.
         if InternalCommand::parse(name).is_some_and(|it| it != InternalCommand::Exec) {

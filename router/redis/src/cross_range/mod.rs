@@ -1,4 +1,4 @@
-//! Redis commands over several ranges, as the work of a [`TxnRun`](rangekv_router::txn::TxnRun): one command, or those of an `EXEC`.
+//! Redis commands over several ranges, as the work of a [`TxnCoordinator`](rangekv_router::txn::TxnCoordinator): one command, or those of an `EXEC`.
 //!
 //! Each command is cut into sub-requests ([`execution`]). The sub-requests of successive commands travel together, in their order within
 //! each range. A command that needs a reply holds up only those that depend on it ([`schedule`]). So an `EXEC` whose commands each
@@ -17,7 +17,7 @@ mod schedule;
 mod streams;
 mod wait;
 
-pub use positions::{KeyPosition, PositionsRead};
+pub use positions::{KeyVersionKind, KeyVersionsRead};
 pub use wait::CrossRangeWait;
 
 use crate::reply as parse;
@@ -27,19 +27,21 @@ use crate::session::RedisFrontend;
 use bytes::Bytes;
 use execution::{CommandExecution, ExecutionStep};
 use rangekv_model::eval::SEED_STEP;
-use rangekv_model_redis::answer::RangeAnswer;
-use rangekv_model_redis::codec::{encode_command, with_author, DecodedCommand, Protocol};
+use rangekv_model_redis::command_codec::{
+    encode_command, with_author, DecodedCommand, RespVersion,
+};
 use rangekv_model_redis::exec;
 use rangekv_model_redis::layout::keys::Database;
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::script::messages::{self, ScriptMessage};
-use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{
-    ForwardedTxn, SubRequest, TxnNextStep, TxnProfile, TxnWork, Vote, OPTIMISTIC_READS_MAX,
+    ForwardedTxn, SubRequest, TxnNextStep, TxnProperties, TxnWork, Vote, OPTIMISTIC_READS_MAX,
 };
 use schedule::RoundSchedule;
 use std::collections::BTreeMap;
@@ -47,38 +49,38 @@ use std::sync::Arc;
 
 /// One Redis command, or those of an `EXEC` or a pipeline, as the work of a transaction across ranges.
 pub struct CrossRangeCommands {
-    request: Submission,
+    request: ClientSubmission,
     commands: Vec<TxnCommand>,
     /// It holds nothing while it reads.
     reads: bool,
     /// Its moves are [eager](CommandExecution::eager), until one of them gives up.
     is_eager: bool,
-    current: CurrentTry,
+    current: AttemptProgress,
 }
 
 /// The way in which a client has sent its commands. It is the same in all tries.
-struct Submission {
+struct ClientSubmission {
     /// Answers what scripts ask about this node. A sequencer has none.
     frontend: Option<Arc<RedisFrontend>>,
-    protocol: Protocol,
+    protocol: RespVersion,
     /// Record keys with the stamps of their `WATCH`.
     watched: Vec<(Bytes, Bytes)>,
     sent_as: SubmissionMode,
-    /// See [`TxnOrigin::author`].
+    /// See [`TxnEvalInputs::author`].
     author: u64,
 }
 
 /// The progress of one try. The next one begins without it.
 #[derive(Default)]
-struct CurrentTry {
-    mode: TryMode,
+struct AttemptProgress {
+    mode: AttemptMode,
     stage: CommandsStage,
     /// The first command that is not scheduled, and has not sent its last sub-requests.
     at: usize,
     schedule: RoundSchedule,
     /// Commands with their last sub-requests in the current round.
     asked: Vec<usize>,
-    round: Vec<RangeShare>,
+    round: Vec<RangeCommands>,
     /// The lock keys that were read, with their stamps, by range.
     seen: BTreeMap<RangeId, Vec<(Bytes, Bytes)>>,
     /// Something was sent in an earlier round.
@@ -88,7 +90,7 @@ struct CurrentTry {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum TryMode {
+enum AttemptMode {
     /// It holds the keys that it uses.
     #[default]
     Locking,
@@ -100,7 +102,7 @@ enum TryMode {
 
 /// The time, seed and author that a transaction gets when it begins. It stays the same however often the transaction is tried.
 #[derive(Clone, Copy, Debug)]
-pub struct TxnOrigin {
+pub struct TxnEvalInputs {
     /// Microseconds since the Unix epoch.
     pub unix_us: u64,
     /// For random numbers.
@@ -127,7 +129,7 @@ enum SubmissionMode {
 /// The place where the scripts of a [pipeline](CrossRangeCommands::pipeline) run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ScriptPlacement {
-    /// There are none. The transaction [yields](TxnProfile::yields) to all obstacles.
+    /// There are none. The transaction [yields](TxnProperties::yields) to all obstacles.
     None,
     /// Whole, in the ranges of their declared keys. The transaction yields as well.
     InRanges,
@@ -154,11 +156,11 @@ enum CommandsStage {
 /// One of the commands.
 struct TxnCommand {
     db: Database,
-    protocol: Protocol,
+    protocol: RespVersion,
     /// `None`: the session answers it.
     spec: Option<&'static CommandSpec>,
     args: Vec<Bytes>,
-    origin: TxnOrigin,
+    origin: TxnEvalInputs,
     /// The reply of a script that was killed. Later tries go without the script.
     killed: Option<Bytes>,
     // Of the current try:
@@ -170,7 +172,7 @@ struct TxnCommand {
 
 /// The commands for one range in one round.
 #[derive(Default)]
-struct RangeShare {
+struct RangeCommands {
     range: Option<RangeId>,
     lock_keys: BTreeMap<Bytes, bool>,
     watched: Vec<(Bytes, Bytes)>,
@@ -179,15 +181,15 @@ struct RangeShare {
     of: Vec<(usize, usize)>,
 }
 
-impl Submission {
+impl ClientSubmission {
     /// At the client's own gateway, without watched keys.
     fn at(
         frontend: Arc<RedisFrontend>,
-        protocol: Protocol,
+        protocol: RespVersion,
         sent_as: SubmissionMode,
-        origin: TxnOrigin,
+        origin: TxnEvalInputs,
     ) -> Self {
-        Submission {
+        ClientSubmission {
             frontend: Some(frontend),
             protocol,
             watched: Vec::new(),
@@ -201,14 +203,14 @@ impl CrossRangeCommands {
     /// A command that a client has sent alone.
     pub fn one(
         frontend: Arc<RedisFrontend>,
-        protocol: Protocol,
+        protocol: RespVersion,
         db: Database,
         spec: &'static CommandSpec,
         args: Vec<Bytes>,
-        origin: TxnOrigin,
+        origin: TxnEvalInputs,
     ) -> Self {
         let one = TxnCommand::new(protocol, db, Some(spec), args, origin);
-        let request = Submission::at(frontend, protocol, SubmissionMode::Alone, origin);
+        let request = ClientSubmission::at(frontend, protocol, SubmissionMode::Alone, origin);
         CrossRangeCommands::new(request, vec![one])
     }
 
@@ -216,17 +218,17 @@ impl CrossRangeCommands {
     /// that the session answers.
     pub fn exec(
         frontend: Arc<RedisFrontend>,
-        protocol: Protocol,
+        protocol: RespVersion,
         args: &[Bytes],
-        origin: TxnOrigin,
+        origin: TxnEvalInputs,
     ) -> Option<Self> {
-        let mut request = Submission::at(frontend, protocol, SubmissionMode::Exec, origin);
+        let mut request = ClientSubmission::at(frontend, protocol, SubmissionMode::Exec, origin);
         request.watched = exec::watched(args)?;
         let one = |(count, it): (u64, DecodedCommand)| {
             let seed = origin.seed.wrapping_add(count);
             let is_ours = !exec::is_answered_by_router(&it.args);
             let spec = spec::lookup(&it.args[0]).filter(|_| is_ours);
-            let origin = TxnOrigin { seed, ..origin };
+            let origin = TxnEvalInputs { seed, ..origin };
             TxnCommand::new(it.protocol, it.db, spec, it.args.to_vec(), origin)
         };
         let commands = (1..).zip(exec::commands(args)?).map(one).collect();
@@ -238,20 +240,20 @@ impl CrossRangeCommands {
         frontend: Arc<RedisFrontend>,
         commands: impl Iterator<Item = &'a PendingCommand>,
         scripts: ScriptPlacement,
-        origin: TxnOrigin,
+        origin: TxnEvalInputs,
     ) -> Self {
         let one = |(count, it): (u64, &PendingCommand)| {
             let CommandContext { protocol, db, .. } = it.context;
             let seed = origin.seed.wrapping_add(count.wrapping_mul(SEED_STEP));
-            let origin = TxnOrigin { seed, ..origin };
+            let origin = TxnEvalInputs { seed, ..origin };
             TxnCommand::new(protocol, db, Some(it.spec), it.args.clone(), origin)
         };
         let sent_as = SubmissionMode::Pipeline(scripts);
-        let request = Submission::at(frontend, Protocol::Resp2, sent_as, origin);
+        let request = ClientSubmission::at(frontend, RespVersion::Resp2, sent_as, origin);
         CrossRangeCommands::new(request, (0..).zip(commands).map(one).collect())
     }
 
-    fn new(request: Submission, commands: Vec<TxnCommand>) -> Self {
+    fn new(request: ClientSubmission, commands: Vec<TxnCommand>) -> Self {
         CrossRangeCommands {
             reads: match request.sent_as {
                 // A whole script may read keys that it has not declared, and that get no stamps.
@@ -263,13 +265,13 @@ impl CrossRangeCommands {
             is_eager: commands.len() > 1,
             request,
             commands,
-            current: CurrentTry::default(),
+            current: AttemptProgress::default(),
         }
     }
 
     /// Begins a try.
-    fn reset(&mut self, mode: TryMode) {
-        let is_member = mode == TryMode::Member;
+    fn reset(&mut self, mode: AttemptMode) {
+        let is_member = mode == AttemptMode::Member;
         for one in &mut self.commands {
             let execution = |spec| {
                 let args = one.args.clone();
@@ -296,9 +298,9 @@ impl CrossRangeCommands {
             one.sub_replies.clear();
             one.reply = None;
         }
-        self.current = CurrentTry {
+        self.current = AttemptProgress {
             mode,
-            ..CurrentTry::default()
+            ..AttemptProgress::default()
         };
         if is_member && !self.request.watched.is_empty() {
             self.current.stage = CommandsStage::Watching;
@@ -320,20 +322,20 @@ impl CrossRangeCommands {
         }
     }
 
-    fn group(&mut self, lock_key: &Bytes, routes: &Routes) -> &mut RangeShare {
+    fn group(&mut self, lock_key: &Bytes, routes: &Routes) -> &mut RangeCommands {
         let range = routes.lookup(lock_key).map(|route| route.range.id);
         let round = &mut self.current.round;
         let at = match self.request.sent_as {
             // The messages of scripts come with the group's reply. So they keep their order if each sub-request is a group.
             SubmissionMode::Pipeline(ScriptPlacement::InRanges) => None,
             // Each sub-request gets its own prediction.
-            _ if self.current.mode == TryMode::Member => None,
+            _ if self.current.mode == AttemptMode::Member => None,
             _ => round.iter().position(|group| group.range == range),
         };
         let at = at.unwrap_or_else(|| {
-            round.push(RangeShare {
+            round.push(RangeCommands {
                 range,
-                ..RangeShare::default()
+                ..RangeCommands::default()
             });
             round.len() - 1
         });
@@ -360,7 +362,7 @@ impl CrossRangeCommands {
             for (at, first) in self.current.schedule.pop_front().unwrap_or_default() {
                 self.advance(at, first, routes)?;
             }
-            let CurrentTry { at, schedule, .. } = &mut self.current;
+            let AttemptProgress { at, schedule, .. } = &mut self.current;
             if !schedule.is_empty() || *at == self.commands.len() {
                 return Ok(schedule.is_empty());
             }
@@ -415,7 +417,7 @@ impl CrossRangeCommands {
             }
             ExecutionStep::Inquire(protocol, db, args) => {
                 let frontend = self.request.frontend.as_ref();
-                let frontend = frontend.filter(|_| mode != TryMode::Member);
+                let frontend = frontend.filter(|_| mode != AttemptMode::Member);
                 let frontend = frontend.ok_or(TxnNextStep::Yield)?;
                 let inquiry = ScriptNodeQuery::new(frontend, db, &args, protocol);
                 let question = inquiry.question();
@@ -423,7 +425,8 @@ impl CrossRangeCommands {
                 TxnNextStep::Inquire(question)
             }
             ExecutionStep::Last(sub_requests)
-                if mode == TryMode::Optimistic && sub_requests.iter().any(SubRequest::writes) =>
+                if mode == AttemptMode::Optimistic
+                    && sub_requests.iter().any(SubRequest::writes) =>
             {
                 self.reads = false;
                 TxnNextStep::Again
@@ -434,10 +437,10 @@ impl CrossRangeCommands {
                 return Ok(true);
             }
             // What a scan finds can't be predicted.
-            ExecutionStep::More(_) if mode == TryMode::Member && one.scans_keyspace() => {
+            ExecutionStep::More(_) if mode == AttemptMode::Member && one.scans_keyspace() => {
                 TxnNextStep::Yield
             }
-            ExecutionStep::More(_) if mode == TryMode::Optimistic && one.scans_keyspace() => {
+            ExecutionStep::More(_) if mode == AttemptMode::Optimistic && one.scans_keyspace() => {
                 self.reads = false;
                 TxnNextStep::Again
             }
@@ -452,9 +455,9 @@ impl CrossRangeCommands {
     fn send(&mut self, all: bool, routes: &Routes) -> TxnNextStep {
         let mode = self.current.mode;
         let checks_watches = match mode {
-            TryMode::Locking => all,
-            TryMode::Optimistic => !self.current.has_begun,
-            TryMode::Member => false,
+            AttemptMode::Locking => all,
+            AttemptMode::Optimistic => !self.current.has_begun,
+            AttemptMode::Member => false,
         };
         if checks_watches {
             for (key, stamp) in self.request.watched.clone() {
@@ -466,7 +469,7 @@ impl CrossRangeCommands {
         if self.current.round.is_empty() && !self.current.has_begun {
             return TxnNextStep::Reply(self.reply());
         }
-        if mode == TryMode::Optimistic && self.current.round.is_empty() {
+        if mode == AttemptMode::Optimistic && self.current.round.is_empty() {
             return self.confirm();
         }
         self.current.has_begun = true;
@@ -474,19 +477,19 @@ impl CrossRangeCommands {
             let mut commands = std::mem::take(&mut group.commands);
             let mut watched = std::mem::take(&mut group.watched);
             let command = match mode {
-                TryMode::Locking => encode(exec::arguments(&watched, commands)),
-                TryMode::Optimistic => {
+                AttemptMode::Locking => encode(exec::arguments(&watched, commands)),
+                AttemptMode::Optimistic => {
                     let lock_keys = group.lock_keys.keys();
                     watched.extend(lock_keys.map(|lock_key| (lock_key.clone(), Bytes::new())));
                     encode(exec::optimistic_read_arguments(&watched, commands))
                 }
-                TryMode::Member => commands.swap_remove(0),
+                AttemptMode::Member => commands.swap_remove(0),
             };
             let lock_keys = group.lock_keys.iter();
             SubRequest {
                 lock_keys: lock_keys.map(|(it, write)| (it.clone(), *write)).collect(),
                 command: match self.request.author {
-                    author if author != 0 && mode != TryMode::Optimistic => {
+                    author if author != 0 && mode != AttemptMode::Optimistic => {
                         with_author(author, &command)
                     }
                     _ => command,
@@ -494,7 +497,7 @@ impl CrossRangeCommands {
             }
         });
         let sub_requests = sub_requests.collect();
-        if mode == TryMode::Optimistic {
+        if mode == AttemptMode::Optimistic {
             return TxnNextStep::OptimisticRead(sub_requests);
         }
         if all {
@@ -524,7 +527,7 @@ impl CrossRangeCommands {
                 answer => answer.into_reply(),
             };
             self.current.messages.append(&mut messages);
-            if self.current.mode == TryMode::Optimistic {
+            if self.current.mode == AttemptMode::Optimistic {
                 let both = parse::array(&replies);
                 let Some([stamp, inner]) = both.as_deref() else {
                     return Err(self.refusal(replies));
@@ -535,7 +538,7 @@ impl CrossRangeCommands {
                 seen.extend(group.lock_keys.into_keys().map(|it| (it, stamp.clone())));
                 replies = inner.clone();
             }
-            let each = if self.current.mode == TryMode::Member {
+            let each = if self.current.mode == AttemptMode::Member {
                 Some(vec![replies.clone()])
             } else {
                 parse::array(&replies).filter(|each| each.len() == group.of.len())
@@ -550,7 +553,7 @@ impl CrossRangeCommands {
         Ok(())
     }
 
-    /// See [`TxnProfile::yields`].
+    /// See [`TxnProperties::yields`].
     fn yields(&self) -> bool {
         let sent_as = self.request.sent_as;
         matches!(sent_as, SubmissionMode::Pipeline(it) if it != ScriptPlacement::Predicted)
@@ -595,7 +598,7 @@ impl CrossRangeCommands {
 }
 
 fn encode(args: Vec<Bytes>) -> Bytes {
-    encode_command(Protocol::Resp2, Database::ZERO, &args)
+    encode_command(RespVersion::Resp2, Database::ZERO, &args)
 }
 
 /// Asks a range whether these keys are unchanged since their stamps.
@@ -633,11 +636,11 @@ impl TxnCommand {
     }
 
     fn new(
-        protocol: Protocol,
+        protocol: RespVersion,
         db: Database,
         spec: Option<&'static CommandSpec>,
         args: Vec<Bytes>,
-        origin: TxnOrigin,
+        origin: TxnEvalInputs,
     ) -> Self {
         TxnCommand {
             db,
@@ -654,22 +657,22 @@ impl TxnCommand {
 }
 
 impl TxnWork for CrossRangeCommands {
-    fn profile(&self) -> TxnProfile {
+    fn profile(&self) -> TxnProperties {
         let name = |one: &TxnCommand| member::name(one.spec?, &one.args);
-        TxnProfile {
+        TxnProperties {
             name: self.commands.iter().find_map(name),
             is_read_only: self.is_read_only(),
             yields: self.yields(),
-            ..TxnProfile::of(EvaluatorId::REDIS)
+            ..TxnProperties::of(EvaluatorId::REDIS)
         }
     }
 
     fn begin(&mut self, repeats: u32) {
         let is_optimistic = self.reads && repeats < OPTIMISTIC_READS_MAX;
         self.reset(if is_optimistic {
-            TryMode::Optimistic
+            AttemptMode::Optimistic
         } else {
-            TryMode::Locking
+            AttemptMode::Locking
         });
     }
 

@@ -4,18 +4,18 @@ use super::execution::{first_error, unreadable};
 use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::Bytes;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::exec;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_proto::EvaluatorId;
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{SubRequest, TxnNextStep, TxnProfile, TxnWork};
+use rangekv_router::txn::work::{SubRequest, TxnNextStep, TxnProperties, TxnWork};
 
 /// The kind of position that is read.
 #[derive(Clone, Copy)]
-pub enum KeyPosition {
+pub enum KeyVersionKind {
     /// For `WATCH`. The reply has the record keys, each followed by its stamp.
     Stamp,
     /// For an `XREAD` that waits for what comes after the last entry (`$`). The reply has an id for each stream.
@@ -23,8 +23,8 @@ pub enum KeyPosition {
 }
 
 /// A read of the positions of keys in several ranges.
-pub struct PositionsRead {
-    position: KeyPosition,
+pub struct KeyVersionsRead {
+    position: KeyVersionKind,
     db: Database,
     /// Record keys.
     keys: Vec<Bytes>,
@@ -32,10 +32,10 @@ pub struct PositionsRead {
     asked: Vec<Vec<u32>>,
 }
 
-impl PositionsRead {
+impl KeyVersionsRead {
     /// Asks for the positions of these record keys of `db`.
-    pub fn new(position: KeyPosition, db: Database, keys: Vec<Bytes>) -> Self {
-        PositionsRead {
+    pub fn new(position: KeyVersionKind, db: Database, keys: Vec<Bytes>) -> Self {
+        KeyVersionsRead {
             position,
             db,
             keys,
@@ -46,21 +46,21 @@ impl PositionsRead {
     fn sub_request(&self, of: &[u32]) -> SubRequest {
         let keys = || of.iter().map(|i| self.keys[*i as usize].clone());
         let args = match self.position {
-            KeyPosition::Stamp => {
+            KeyVersionKind::Stamp => {
                 let unstamped = Vec::from_iter(keys().map(|key| (key, Bytes::new())));
                 exec::optimistic_read_arguments(&unstamped, Vec::new())
             }
-            KeyPosition::StreamEnd => std::iter::once(InternalCommand::Ends.arg())
+            KeyVersionKind::StreamEnd => std::iter::once(InternalCommand::Ends.arg())
                 .chain(keys())
                 .collect(),
         };
-        let command = encode_command(Protocol::Resp2, self.db.layout.first(), &args);
+        let command = encode_command(RespVersion::Resp2, self.db.layout.first(), &args);
         SubRequest::new(keys(), false, command)
     }
 
     /// The keys with their stamps; `None` if a reply can't be read.
     fn stamps(&self, replies: &[Bytes]) -> Option<Bytes> {
-        let mut pairs = ReplyWriter::new(Protocol::Resp2);
+        let mut pairs = ReplyWriter::new(RespVersion::Resp2);
         pairs.array(2 * self.keys.len());
         for (of, reply) in self.asked.iter().zip(replies) {
             let stamp = parse::bulk(parse::array(reply)?.first()?)??;
@@ -79,7 +79,7 @@ impl PositionsRead {
                 ids[*index as usize] = parse::bulk(&id)??;
             }
         }
-        let mut reply = ReplyWriter::new(Protocol::Resp2);
+        let mut reply = ReplyWriter::new(RespVersion::Resp2);
         reply.array(ids.len());
         for id in &ids {
             reply.bulk(id);
@@ -88,9 +88,9 @@ impl PositionsRead {
     }
 }
 
-impl TxnWork for PositionsRead {
-    fn profile(&self) -> TxnProfile {
-        TxnProfile::of(EvaluatorId::REDIS)
+impl TxnWork for KeyVersionsRead {
+    fn profile(&self) -> TxnProperties {
+        TxnProperties::of(EvaluatorId::REDIS)
     }
 
     fn begin(&mut self, _: u32) {
@@ -105,8 +105,8 @@ impl TxnWork for PositionsRead {
             return TxnNextStep::OptimisticRead(reads.collect());
         }
         let reply = match self.position {
-            KeyPosition::Stamp => self.stamps(&replies),
-            KeyPosition::StreamEnd => {
+            KeyVersionKind::Stamp => self.stamps(&replies),
+            KeyVersionKind::StreamEnd => {
                 let reply = first_error(&replies).or_else(|| self.stream_ends(&replies));
                 Some(reply.unwrap_or_else(unreadable))
             }

@@ -5,7 +5,7 @@
 use super::execution::ExecutionStep;
 use super::TxnCommand;
 use bytes::Bytes;
-use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_router::cache::Routes;
 use std::collections::{BTreeMap, VecDeque};
 

@@ -3,9 +3,9 @@
 use super::execution::{first_error, unreadable, CommandExecution, ExecutionStep};
 use crate::reply as parse;
 use bytes::Bytes;
-use rangekv_model_redis::answer::ReplyCategory;
-use rangekv_model_redis::codec::encode_command;
-use rangekv_model_redis::internal::records;
+use rangekv_model_redis::command_codec::encode_command;
+use rangekv_model_redis::internal::raw_reads;
+use rangekv_model_redis::range_answer::ReplyCategory;
 use rangekv_model_redis::types::stream::blocking_read;
 use rangekv_model_redis::types::stream::reply_streams;
 use rangekv_router::cache::Routes;
@@ -18,7 +18,8 @@ type StreamEntries = VecDeque<(Bytes, Bytes)>;
 impl CommandExecution {
     pub(super) fn read_streams(&mut self, groups: Vec<Vec<u32>>, in_group: bool) -> ExecutionStep {
         // Over no keys, the command answers what is wrong with its arguments, or that there is no group.
-        let empty = records::evaluate_over(&Default::default(), self.protocol, self.db, &self.args);
+        let empty =
+            raw_reads::evaluate_over(&Default::default(), self.protocol, self.db, &self.args);
         if let ReplyCategory::Failed | ReplyCategory::WrongType = ReplyCategory::of(&empty) {
             return ExecutionStep::Reply(empty);
         }

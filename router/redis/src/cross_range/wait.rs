@@ -5,9 +5,11 @@ use bytes::Bytes;
 use rangekv_model_redis::blocking::{await_command, first_wait_name, wait_name};
 use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::types::stream::blocking_read::follow_command;
-use rangekv_proto::{AttemptId, EvaluatorId};
+use rangekv_proto::{EvaluatorId, TxnAttemptId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{SubRequest, TxnNextStep, TxnProfile, TxnWork, WaitProfile};
+use rangekv_router::txn::work::{
+    BlockingReadRule, SubRequest, TxnNextStep, TxnProperties, TxnWork,
+};
 
 /// A wait for a write to one of several keys. The reply is 1 if a leader has found something to take, else
 /// [`WOKEN`](rangekv_model::eval::WOKEN). The run ends with an error when its time is over.
@@ -26,7 +28,12 @@ pub struct CrossRangeWait {
 impl CrossRangeWait {
     /// Waits for values of a type at these record keys. No other wait has this `id`. The client has waited for `waited_ms`
     /// before; `None` = it has not even tried its command.
-    pub fn new(keys: Vec<Bytes>, kind: ValueKind, id: AttemptId, waited_ms: Option<u64>) -> Self {
+    pub fn new(
+        keys: Vec<Bytes>,
+        kind: ValueKind,
+        id: TxnAttemptId,
+        waited_ms: Option<u64>,
+    ) -> Self {
         let parts = [id.store.0, id.boot, id.number];
         let id: Vec<u8> = parts.iter().flat_map(|part| part.to_be_bytes()).collect();
         CrossRangeWait {
@@ -55,14 +62,14 @@ fn is_nothing(reply: &Bytes) -> bool {
 }
 
 impl TxnWork for CrossRangeWait {
-    fn profile(&self) -> TxnProfile {
-        let wait = Some(WaitProfile {
+    fn profile(&self) -> TxnProperties {
+        let wait = Some(BlockingReadRule {
             is_enough: |reply| !is_nothing(reply),
             cancellation: await_command(&self.name, 0, std::iter::empty()),
         });
-        TxnProfile {
+        TxnProperties {
             wait,
-            ..TxnProfile::of(EvaluatorId::REDIS)
+            ..TxnProperties::of(EvaluatorId::REDIS)
         }
     }
 

@@ -13,13 +13,13 @@
 //!   clients' caches (missed-means-flushed).
 
 use super::wire::PubSubRequest;
-use super::{PeerAnswer, PubSubHub};
+use super::{PubSubHub, PubSubResponse};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use rangekv_model::eval::LOCK_KEYS;
 use rangekv_model_redis::events::{EventClasses, CALLS};
 use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
@@ -70,11 +70,11 @@ impl ListenerAnnouncement {
 pub struct PeerSubscriptions {
     subscriptions: Arc<AtomicU32>,
     is_monitored: AtomicBool,
-    known: Mutex<KnownListeners>,
+    known: Mutex<PeerListeners>,
 }
 
 #[derive(Default)]
-struct KnownListeners {
+struct PeerListeners {
     me: StoreId,
     boot: u64,
     classes: EventClasses,
@@ -186,7 +186,7 @@ impl PeerSubscriptions {
         self.weigh(&known);
     }
 
-    fn weigh(&self, known: &KnownListeners) {
+    fn weigh(&self, known: &PeerListeners) {
         let all = known.listeners.values();
         let all = all.fold(0, |all, listener| all | listener.listens);
         let lock_keys = if all & CACHES != 0 { LOCK_KEYS } else { 0 };
@@ -211,7 +211,7 @@ impl PubSubHub {
 /// [`on_response`](Self::on_response).
 pub struct EventForwarder {
     hub: Arc<PubSubHub>,
-    stores: Arc<dyn Stores>,
+    stores: Arc<dyn StoreSender>,
     sink: Arc<dyn ReplySink>,
 }
 
@@ -220,7 +220,11 @@ const GREETED: u64 = 1 << 63;
 
 impl EventForwarder {
     /// For the store that `stores` belong to.
-    pub fn new(hub: Arc<PubSubHub>, stores: Arc<dyn Stores>, sink: Arc<dyn ReplySink>) -> Self {
+    pub fn new(
+        hub: Arc<PubSubHub>,
+        stores: Arc<dyn StoreSender>,
+        sink: Arc<dyn ReplySink>,
+    ) -> Self {
         EventForwarder { hub, stores, sink }
     }
 
@@ -279,8 +283,8 @@ impl EventForwarder {
             }
             return;
         }
-        let answer = response.as_ref().ok().and_then(PeerAnswer::decode);
-        let has_heard_all = answer.map(|answer| answer == PeerAnswer::Count(1));
+        let answer = response.as_ref().ok().and_then(PubSubResponse::decode);
+        let has_heard_all = answer.map(|answer| answer == PubSubResponse::Count(1));
         if self.hub.peer_subscriptions.confirmed(store, has_heard_all) {
             // missed-means-flushed
             self.hub.caches.forget_all();

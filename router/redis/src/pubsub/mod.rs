@@ -3,32 +3,31 @@
 //!
 //! A [`PubSubHub`] holds the subscriptions of one node's connections ([`registry`]). A message is encoded
 //! once and left in the [`outbox`] of each subscriber, whose own thread writes it. Other nodes get
-//! the message as a [`PubSubRequest`] and reply with a [`PeerAnswer`] ([`wire`]). They are asked for their
+//! the message as a [`PubSubRequest`] and reply with a [`PubSubResponse`] ([`wire`]). They are asked for their
 //! subscriptions in the same way.
 //!
 //! Delivery is at most once, as in Redis: nothing is kept for a client that is not connected, and a
 //! message that finds no room on its way is lost. Invariant: the messages of one connection arrive
 //! in the order in which it published them, except for those that are lost.
 
-pub mod caches;
-pub mod changes;
-mod confinement;
+mod database_filter;
 pub mod events;
+pub mod invalidation_queue;
 pub mod outbox;
 pub mod registry;
+pub mod tracked_keys;
 pub mod wire;
 
-pub use outbox::{Outbox, OutboxLimit};
+pub use outbox::{OutboxLimit, PubSubOutbox};
 pub use rangekv_model_redis::table::action::ChannelKind;
-pub use wire::{PeerAnswer, PubSubRequest};
+pub use wire::{PubSubRequest, PubSubResponse};
 
 use crate::functions::FunctionCache;
 use crate::scripts::ScriptCache;
 use crate::session::commands::pause::ClientPause;
 use crate::session::{ClientRegistry, ConnectionControl};
 use bytes::Bytes;
-use caches::ClientCaches;
-use confinement::ConfinedConnections;
+use database_filter::ConfinedConnections;
 use events::PeerSubscriptions;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::memory::is_safe;
@@ -41,6 +40,7 @@ use registry::SubscriptionRegistry;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use tracked_keys::TrackedKeys;
 
 /// Clients send their passwords to the address in this channel's messages. So no client's message is delivered there.
 pub(crate) const SWITCH_MASTER: &str = "+switch-master";
@@ -49,8 +49,8 @@ pub(crate) const SWITCH_MASTER: &str = "+switch-master";
 #[derive(Default)]
 pub struct PubSubHub {
     // Read while a message is handed out, written when a connection subscribes. So no message follows the end of its subscription.
-    pub(crate) registry: RwLock<SubscriptionRegistry<Arc<Outbox>>>,
-    counters: Arc<Counters>,
+    pub(crate) registry: RwLock<SubscriptionRegistry<Arc<PubSubOutbox>>>,
+    counters: Arc<PubSubCounters>,
     /// This node's connections.
     pub(crate) clients: Arc<ClientRegistry>,
     /// The scripts that this node knows.
@@ -62,15 +62,15 @@ pub struct PubSubHub {
     /// What nodes want to hear about keys and commands.
     pub peer_subscriptions: PeerSubscriptions,
     /// Keys that clients have in their caches.
-    pub caches: ClientCaches,
+    pub caches: TrackedKeys,
     /// Clients that see all commands, by id.
-    pub monitors: Mutex<BTreeMap<u64, Arc<Outbox>>>,
+    pub monitors: Mutex<BTreeMap<u64, Arc<PubSubOutbox>>>,
     pub(crate) confined: ConfinedConnections,
 }
 
 /// Counters of a hub. They only grow.
 #[derive(Debug, Default)]
-struct Counters {
+struct PubSubCounters {
     published: AtomicU64,
     delivered: AtomicU64,
     dropped: AtomicU64,
@@ -80,7 +80,7 @@ struct Counters {
 
 /// The metrics of a hub at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HubMetrics {
+pub struct PubSubMetrics {
     /// Connections with a subscription.
     pub subscribers: u64,
     /// Subscriptions to channels, to patterns, and to shard channels.
@@ -106,8 +106,12 @@ impl PubSubHub {
     }
 
     /// An outbox whose messages this hub counts.
-    pub fn outbox(&self, thread: Arc<dyn ConnectionControl>, limit: OutboxLimit) -> Arc<Outbox> {
-        Arc::new(Outbox::new(thread, limit, self.counters.clone()))
+    pub fn outbox(
+        &self,
+        thread: Arc<dyn ConnectionControl>,
+        limit: OutboxLimit,
+    ) -> Arc<PubSubOutbox> {
+        Arc::new(PubSubOutbox::new(thread, limit, self.counters.clone()))
     }
 
     /// Publishes a message from a client of this node. Leaves it with the subscribers of this node,
@@ -194,15 +198,15 @@ impl PubSubHub {
     }
 
     /// This node's answer to a question.
-    pub fn answer(&self, ask: &PubSubRequest) -> PeerAnswer {
+    pub fn answer(&self, ask: &PubSubRequest) -> PubSubResponse {
         match ask {
             PubSubRequest::Publish {
                 shard,
                 channel,
                 payload,
-            } => return PeerAnswer::Count(self.deliver_from_client(*shard, channel, payload)),
+            } => return PubSubResponse::Count(self.deliver_from_client(*shard, channel, payload)),
             PubSubRequest::Receivers { shard, channel } => {
-                return PeerAnswer::Count(self.receivers(*shard, channel))
+                return PubSubResponse::Count(self.receivers(*shard, channel))
             }
             PubSubRequest::Channels { shard, pattern } => {
                 return self.names(channel_space(*shard), pattern.as_deref())
@@ -214,27 +218,29 @@ impl PubSubHub {
                     let found = registry.subscribers(channel_space(*shard), name);
                     found.map_or(0, |subscribers| subscribers.len() as u64)
                 };
-                return PeerAnswer::Counts(channels.iter().map(count).collect());
+                return PubSubResponse::Counts(channels.iter().map(count).collect());
             }
-            PubSubRequest::KillScripts => return PeerAnswer::Count(script::kill() as u64),
+            PubSubRequest::KillScripts => return PubSubResponse::Count(script::kill() as u64),
             PubSubRequest::Kill { asker, filter } => {
-                return PeerAnswer::Count(self.clients.kill(filter, *asker))
+                return PubSubResponse::Count(self.clients.kill(filter, *asker))
             }
             PubSubRequest::Unblock { client, with_error } => {
                 let client = self.clients.get(*client);
-                return PeerAnswer::Count(client.is_some_and(|it| it.unblock(*with_error)).into());
+                return PubSubResponse::Count(
+                    client.is_some_and(|it| it.unblock(*with_error)).into(),
+                );
             }
             PubSubRequest::Greet(greeting) => {
-                return PeerAnswer::Count(self.peer_subscriptions.greeted(greeting).into())
+                return PubSubResponse::Count(self.peer_subscriptions.greeted(greeting).into())
             }
             PubSubRequest::Redirect { client, changes } => match self.clients.get(*client) {
                 Some(client) => client.leave_redirected(changes.clone()),
-                None => return PeerAnswer::Count(0),
+                None => return PubSubResponse::Count(0),
             },
             // Its node has checked it.
             PubSubRequest::LoadScript(text) => match ScriptSource::new(text.clone()) {
                 Ok(source) => drop(self.scripts.add(&source, true)),
-                Err(_) => return PeerAnswer::Count(0),
+                Err(_) => return PubSubResponse::Count(0),
             },
             PubSubRequest::FlushScripts => self.scripts.clear(),
             PubSubRequest::ForgetFunctions => self.functions.forget(),
@@ -251,7 +257,7 @@ impl PubSubHub {
             PubSubRequest::Command(line) => self.show_command(line),
         }
         // The request is carried out.
-        PeerAnswer::Count(1)
+        PubSubResponse::Count(1)
     }
 
     /// Number of subscriptions that would get a message.
@@ -265,12 +271,12 @@ impl PubSubHub {
     }
 
     /// The names that have subscribers, and match `pattern` if there is one.
-    fn names(&self, space: ChannelKind, pattern: Option<&[u8]>) -> PeerAnswer {
-        let pattern = pattern.map(glob::Pattern::new);
+    fn names(&self, space: ChannelKind, pattern: Option<&[u8]>) -> PubSubResponse {
+        let pattern = pattern.map(glob::GlobPattern::new);
         let asked = |name: &&Bytes| pattern.as_ref().is_none_or(|it| it.matches(name, &|_| {}));
         let registry = self.registry.read();
         let names = registry.names(space).map(|(name, _)| name);
-        PeerAnswer::Names(names.filter(asked).cloned().collect())
+        PubSubResponse::Names(names.filter(asked).cloned().collect())
     }
 
     /// Leaves a line with the monitors that may see its database.
@@ -293,10 +299,10 @@ impl PubSubHub {
     }
 
     /// The current metrics.
-    pub fn metrics(&self) -> HubMetrics {
+    pub fn metrics(&self) -> PubSubMetrics {
         let registry = self.registry.read();
         let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        HubMetrics {
+        PubSubMetrics {
             subscribers: registry.subscriber_count() as u64,
             subscriptions: ChannelKind::ALL.map(|space| registry.count(space) as u64),
             names: ChannelKind::ALL.map(|space| registry.name_count(space) as u64),
@@ -318,6 +324,6 @@ fn channel_space(shard: bool) -> ChannelKind {
 }
 
 /// Leaves a message in each outbox. Returns how many took it.
-fn leave<'a>(outboxes: impl Iterator<Item = &'a Arc<Outbox>>, message: &Bytes) -> u64 {
+fn leave<'a>(outboxes: impl Iterator<Item = &'a Arc<PubSubOutbox>>, message: &Bytes) -> u64 {
     outboxes.filter(|outbox| outbox.push(message)).count() as u64
 }

@@ -6,11 +6,11 @@
 //! the soft limit for a minute is disconnected then. A subscriber that does not read costs others
 //! only this memory, and a message is in memory once, however many subscribers wait for it.
 
-use super::Counters;
+use super::PubSubCounters;
 use crate::session::ConnectionControl;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -40,10 +40,10 @@ impl Default for OutboxLimit {
 const MESSAGE_WEIGHT: usize = 64;
 
 /// A bounded queue of the Pub/Sub messages for one connection.
-pub struct Outbox {
+pub struct PubSubOutbox {
     thread: Arc<dyn ConnectionControl>,
     pub(crate) limit: OutboxLimit,
-    counters: Arc<Counters>,
+    counters: Arc<PubSubCounters>,
     // Held for a push or for taking a few messages.
     waiting: Mutex<UndeliveredMessages>,
 }
@@ -58,13 +58,13 @@ struct UndeliveredMessages {
     closed: bool,
 }
 
-impl Outbox {
+impl PubSubOutbox {
     pub(super) fn new(
         thread: Arc<dyn ConnectionControl>,
         limit: OutboxLimit,
-        counters: Arc<Counters>,
+        counters: Arc<PubSubCounters>,
     ) -> Self {
-        Outbox {
+        PubSubOutbox {
             thread,
             limit,
             counters,
@@ -101,7 +101,7 @@ impl Outbox {
 
     /// Moves messages to `out` until it holds `until` bytes. Returns the bytes of the messages that
     /// still wait. The caller comes back for them without being woken.
-    pub fn take(&self, out: &mut BytesMut, until: usize, protocol: Protocol) -> usize {
+    pub fn take(&self, out: &mut BytesMut, until: usize, protocol: RespVersion) -> usize {
         let mut waiting = self.waiting.lock();
         while out.len() < until {
             let Some(message) = waiting.messages.pop_front() else {
@@ -111,7 +111,7 @@ impl Outbox {
             let at = out.len();
             out.extend_from_slice(&message);
             // The protocols differ only in this byte. Lines for MONITOR are the same in both.
-            if protocol == Protocol::Resp2 && out[at] == b'>' {
+            if protocol == RespVersion::Resp2 && out[at] == b'>' {
                 out[at] = b'*';
             }
         }
@@ -170,14 +170,17 @@ mod tests {
         }
     }
 
-    fn outbox(hard: usize, soft: usize) -> (Outbox, Arc<Calls>, Arc<Counters>) {
-        let (calls, counters) = (Arc::new(Calls::default()), Arc::new(Counters::default()));
+    fn outbox(hard: usize, soft: usize) -> (PubSubOutbox, Arc<Calls>, Arc<PubSubCounters>) {
+        let (calls, counters) = (
+            Arc::new(Calls::default()),
+            Arc::new(PubSubCounters::default()),
+        );
         let limit = OutboxLimit {
             hard_bytes: hard,
             soft_bytes: soft,
             soft_ms: 9,
         };
-        let outbox = Outbox::new(calls.clone(), limit, counters.clone());
+        let outbox = PubSubOutbox::new(calls.clone(), limit, counters.clone());
         (outbox, calls, counters)
     }
 
@@ -190,7 +193,7 @@ mod tests {
         }
         assert_eq!(calls.wakes.load(Ordering::Relaxed), 1);
         let mut out = BytesMut::new();
-        assert_eq!(outbox.take(&mut out, 3, Protocol::Resp3), 3 * 66);
+        assert_eq!(outbox.take(&mut out, 3, RespVersion::Resp3), 3 * 66);
         assert_eq!(&out[..], b">\x00>\x01");
         assert!(outbox.push(&message(5)));
         assert_eq!(
@@ -198,7 +201,7 @@ mod tests {
             1,
             "it comes back anyway"
         );
-        assert_eq!(outbox.take(&mut out, usize::MAX, Protocol::Resp2), 0);
+        assert_eq!(outbox.take(&mut out, usize::MAX, RespVersion::Resp2), 0);
         assert_eq!(&out[4..], b"*\x02*\x03*\x04*\x05");
         assert!(outbox.push(&message(6)));
         assert_eq!(calls.wakes.load(Ordering::Relaxed), 2);

@@ -6,8 +6,8 @@
 //! ```
 //! Integers are little-endian.
 
-use super::changes::InvalidatedKeys;
 use super::events::ListenerAnnouncement;
+use super::invalidation_queue::InvalidatedKeys;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::iter::once;
 
@@ -102,7 +102,7 @@ pub enum PubSubRequest {
 
 /// The answer to a [`PubSubRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerAnswer {
+pub enum PubSubResponse {
     /// Number of subscribers that got a message.
     Count(u64),
     /// Channels or patterns, in ascending order.
@@ -240,17 +240,17 @@ impl PubSubRequest {
     }
 }
 
-impl PeerAnswer {
+impl PubSubResponse {
     /// Encodes the answer for another node.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
-            PeerAnswer::Count(count) => {
+            PubSubResponse::Count(count) => {
                 out.put_u8(COUNT);
                 out.put_u64_le(*count);
             }
-            PeerAnswer::Names(names) => return message(NAMES, names),
-            PeerAnswer::Counts(counts) => {
+            PubSubResponse::Names(names) => return message(NAMES, names),
+            PubSubResponse::Counts(counts) => {
                 out.put_u8(COUNTS);
                 counts.iter().for_each(|count| out.put_u64_le(*count));
             }
@@ -262,11 +262,11 @@ impl PeerAnswer {
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.clone();
         match rest.try_get_u8().ok()? {
-            COUNT if rest.len() == 8 => Some(PeerAnswer::Count(rest.get_u64_le())),
-            NAMES => Some(PeerAnswer::Names(fields(rest)?)),
+            COUNT if rest.len() == 8 => Some(PubSubResponse::Count(rest.get_u64_le())),
+            NAMES => Some(PubSubResponse::Names(fields(rest)?)),
             COUNTS if rest.len().is_multiple_of(8) => {
                 let counts = (0..rest.len() / 8).map(|_| rest.get_u64_le());
-                Some(PeerAnswer::Counts(counts.collect()))
+                Some(PubSubResponse::Counts(counts.collect()))
             }
             _ => None,
         }
@@ -274,15 +274,17 @@ impl PeerAnswer {
 
     /// Adds another node's answer to the same question. Returns false if it does not fit the
     /// question.
-    pub fn add(&mut self, other: PeerAnswer) -> bool {
+    pub fn add(&mut self, other: PubSubResponse) -> bool {
         match (self, other) {
-            (PeerAnswer::Count(mine), PeerAnswer::Count(other)) => *mine += other,
-            (PeerAnswer::Names(mine), PeerAnswer::Names(other)) => {
+            (PubSubResponse::Count(mine), PubSubResponse::Count(other)) => *mine += other,
+            (PubSubResponse::Names(mine), PubSubResponse::Names(other)) => {
                 mine.extend(other);
                 mine.sort_unstable();
                 mine.dedup();
             }
-            (PeerAnswer::Counts(mine), PeerAnswer::Counts(other)) if mine.len() == other.len() => {
+            (PubSubResponse::Counts(mine), PubSubResponse::Counts(other))
+                if mine.len() == other.len() =>
+            {
                 mine.iter_mut().zip(other).for_each(|(mine, n)| *mine += n);
             }
             _ => return false,
@@ -432,27 +434,27 @@ mod tests {
             }
         }
         for answer in [
-            PeerAnswer::Count(u64::MAX),
-            PeerAnswer::Names(vec![b("a"), b("")]),
-            PeerAnswer::Counts(vec![0, 7]),
+            PubSubResponse::Count(u64::MAX),
+            PubSubResponse::Names(vec![b("a"), b("")]),
+            PubSubResponse::Counts(vec![0, 7]),
         ] {
             let bytes = answer.encode();
-            assert_eq!(PeerAnswer::decode(&bytes), Some(answer));
+            assert_eq!(PubSubResponse::decode(&bytes), Some(answer));
         }
         assert_eq!(PubSubRequest::decode(&b("\u{9}")), None);
-        assert_eq!(PeerAnswer::decode(&b("\0\0")), None);
+        assert_eq!(PubSubResponse::decode(&b("\0\0")), None);
     }
 
     #[test]
     fn answers_of_several_nodes_add_up() {
-        let mut names = PeerAnswer::Names(vec![b("a"), b("c")]);
-        assert!(names.add(PeerAnswer::Names(vec![b("b"), b("c")])));
-        assert_eq!(names, PeerAnswer::Names(vec![b("a"), b("b"), b("c")]));
-        let mut counts = PeerAnswer::Counts(vec![1, 2]);
-        assert!(counts.add(PeerAnswer::Counts(vec![3, 4])));
-        assert_eq!(counts, PeerAnswer::Counts(vec![4, 6]));
-        assert!(!counts.add(PeerAnswer::Counts(vec![1])));
-        assert!(!counts.add(PeerAnswer::Count(1)));
+        let mut names = PubSubResponse::Names(vec![b("a"), b("c")]);
+        assert!(names.add(PubSubResponse::Names(vec![b("b"), b("c")])));
+        assert_eq!(names, PubSubResponse::Names(vec![b("a"), b("b"), b("c")]));
+        let mut counts = PubSubResponse::Counts(vec![1, 2]);
+        assert!(counts.add(PubSubResponse::Counts(vec![3, 4])));
+        assert_eq!(counts, PubSubResponse::Counts(vec![4, 6]));
+        assert!(!counts.add(PubSubResponse::Counts(vec![1])));
+        assert!(!counts.add(PubSubResponse::Count(1)));
     }
 
     #[test]

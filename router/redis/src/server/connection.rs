@@ -4,10 +4,10 @@
 //! would leave a part of its pipeline undone, or a transaction without its messages.
 
 use super::backlog::StallTimer;
-use super::inbox::Mailbox;
+use super::inbox::ConnectionMailbox;
 use super::unauthenticated::{PreAuthAccount, OWN_BYTES};
 use crate::resp::Parser;
-use crate::session::{Client, ConnectionControl, RedisFrontend, Session};
+use crate::session::{ClientHandle, ConnectionControl, RedisFrontend, Session};
 use bytes::{Buf, Bytes, BytesMut};
 use rangekv_model::memory::is_safe;
 use rangekv_net::acceptor::PeerInfo;
@@ -16,7 +16,7 @@ use rangekv_net::poll::Readiness;
 use rangekv_net::socket::Socket;
 use rangekv_proto::reservation::{copies, overhead};
 use rangekv_proto::ReplySink;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsRawFd;
@@ -47,7 +47,7 @@ pub(super) struct RedisClientConnection {
     pub(super) id: u64,
     pub(super) stream: Socket,
     frontend: Arc<RedisFrontend>,
-    client: Arc<Client>,
+    client: Arc<ClientHandle>,
     pub(super) session: Session,
     parser: Parser,
     /// Bytes received and not yet parsed.
@@ -93,7 +93,7 @@ impl RedisClientConnection {
         stream: Socket,
         visitor: &PeerInfo,
         frontend: &Arc<RedisFrontend>,
-        mailbox: &Arc<Mailbox>,
+        mailbox: &Arc<ConnectionMailbox>,
         epoch: Instant,
     ) -> Option<Self> {
         let tcp = stream.tcp();
@@ -172,12 +172,12 @@ impl RedisClientConnection {
         scratch: &mut [u8],
         now_us: u64,
         epoch: Instant,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> io::Result<PollAction> {
         let now_ms = now_us / 1000;
         let left_over = self.session.replies().len();
         // The next bytes may complete a large command.
-        if self.buffer.len() > Client::LARGE_BYTES && self.ready.read {
+        if self.buffer.len() > ClientHandle::LARGE_BYTES && self.ready.read {
             if let Some(next) = self.end_if_memory_is_short() {
                 return Ok(next);
             }
@@ -220,7 +220,7 @@ impl RedisClientConnection {
         let written = self.replies_bytes.saturating_sub(unsent);
         let held = self.buffer.len() + self.session.memory_bytes() + written;
         let has_grown = held > std::mem::replace(&mut self.held_bytes, held);
-        if held > Client::LARGE_BYTES && has_grown {
+        if held > ClientHandle::LARGE_BYTES && has_grown {
             if let Some(next) = self.end_if_memory_is_short() {
                 return Ok(next);
             }
@@ -278,7 +278,7 @@ impl RedisClientConnection {
 
     /// Ends the slow reads once in every [`HALF_CLOSED_MS`], since a pipeline may start further ones.
     #[cold]
-    fn limit_slow_reads(&mut self, now_ms: u64, stores: &dyn Stores) {
+    fn limit_slow_reads(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         if self.reads_end_ms.take_if(|at| *at <= now_ms).is_some() {
             self.session.end_slow_reads(now_ms, stores);
         }
@@ -336,7 +336,8 @@ impl RedisClientConnection {
             // The error would wait behind replies that the client does not take.
             return PollAction::Close;
         }
-        let has_grown = self.session.memory_bytes() > self.closing_bytes + Client::LARGE_BYTES;
+        let has_grown =
+            self.session.memory_bytes() > self.closing_bytes + ClientHandle::LARGE_BYTES;
         if is_told && has_grown && !is_safe(0) {
             // The error waits for the commands under way, whose replies pile up behind the slowest one.
             return PollAction::Close;
@@ -398,7 +399,7 @@ impl RedisClientConnection {
     }
 
     /// Executes complete commands. Returns whether the session would take more.
-    fn execute_buffered(&mut self, now_ms: u64, stores: &dyn Stores) -> bool {
+    fn execute_buffered(&mut self, now_ms: u64, stores: &dyn StoreSender) -> bool {
         let (parser, buffer) = (&mut self.parser, &mut self.buffer);
         self.session
             .take_in(parser, buffer, &mut self.args, now_ms, stores)
@@ -445,7 +446,7 @@ impl RedisClientConnection {
         if self.is_broken {
             replies.clear();
         }
-        if replies.is_empty() && self.replies_bytes > Client::LARGE_BYTES {
+        if replies.is_empty() && self.replies_bytes > ClientHandle::LARGE_BYTES {
             (*replies, self.replies_bytes) = (BytesMut::new(), 0);
         }
     }

@@ -86,14 +86,14 @@ impl Inbox {
 
 /// Where one connection gets its mail. Ids are never reused, so late mail reaches no other
 /// connection.
-pub(super) struct Mailbox {
+pub(super) struct ConnectionMailbox {
     pub(super) inbox: Arc<Inbox>,
     /// The index of the inbox's thread.
     pub(super) thread: usize,
     pub(super) id: u64,
 }
 
-impl ReplySink for Mailbox {
+impl ReplySink for ConnectionMailbox {
     fn complete(&self, token: u64, response: Response) {
         self.inbox
             .send(ThreadMessage::Response(self.id, token, response));
@@ -113,7 +113,7 @@ impl ReplySink for Mailbox {
     }
 }
 
-impl ConnectionControl for Mailbox {
+impl ConnectionControl for ConnectionMailbox {
     fn hang_up(&self) {
         self.inbox.send(ThreadMessage::HangUp(self.id));
     }

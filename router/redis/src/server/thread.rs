@@ -7,8 +7,8 @@ use rangekv_model::memory::{guarded, is_safe, MemoryCheck};
 use rangekv_net::poll::ports::{PollAction, PolledSockets};
 use rangekv_proto::reservation::copies;
 use rangekv_router::dispatch::IdHasher;
-use rangekv_router::outgoing::BufferedStores;
-use rangekv_router::stores::Stores;
+use rangekv_router::outgoing::BatchingSender;
+use rangekv_router::stores::StoreSender;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::hash::BuildHasherDefault;
@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 struct ServerThread {
     ports: PolledSockets,
     inbox: Arc<Inbox>,
-    outgoing: BufferedStores,
+    outgoing: BatchingSender,
     epoch: Instant,
     connections: HashMap<u64, Box<RedisClientConnection>, BuildHasherDefault<IdHasher>>,
     /// Connections that are due for a turn.
@@ -54,7 +54,7 @@ pub(super) fn start(
     let thread = ServerThread {
         ports,
         inbox: inbox.clone(),
-        outgoing: BufferedStores::new(stores),
+        outgoing: BatchingSender::new(stores),
         epoch,
         connections: HashMap::default(),
         queue: Vec::new(),
@@ -141,7 +141,7 @@ impl ServerThread {
     }
 
     /// Gives an input to a connection, unless that has ended, and then a turn. A panic ends only this connection.
-    fn wake(&mut self, id: u64, input: impl FnOnce(&mut RedisClientConnection, &dyn Stores)) {
+    fn wake(&mut self, id: u64, input: impl FnOnce(&mut RedisClientConnection, &dyn StoreSender)) {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
         };

@@ -3,7 +3,7 @@
 use super::pipeline::CommandContext;
 use super::Session;
 use rangekv_model_redis::reply;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::sync::{Arc, Weak};
 
 /// A connection's progress towards closing.
@@ -76,7 +76,7 @@ impl Session {
     }
 
     /// Takes in that the client has most likely gone. Slow reads end with an error. Other commands are still carried out.
-    pub(crate) fn end_slow_reads(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub(crate) fn end_slow_reads(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         self.ending.reader = None;
         for outcome in self.calls.abandon_slow_reads(stores) {
             self.settle(outcome, now_ms, stores);
@@ -84,7 +84,7 @@ impl Session {
     }
 
     /// Cancels the reads of a session that is about to be dropped.
-    pub(crate) fn abandon(&mut self, stores: &dyn Stores) {
+    pub(crate) fn abandon(&mut self, stores: &dyn StoreSender) {
         self.calls.abandon_reads(stores);
     }
 

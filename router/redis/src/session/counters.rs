@@ -28,11 +28,11 @@ pub(super) struct SessionCounters {
     /// When this turn of the driver's loop began.
     pub turn_us: u64,
     /// The replies of this turn, for the counters of databases.
-    replies: Vec<ReplyRun>,
+    replies: Vec<ReplyTally>,
 }
 
 /// Consecutive replies to commands of one database that were taken in together.
-struct ReplyRun {
+struct ReplyTally {
     db: u8,
     /// `None` = the commands may block, so their time says nothing.
     began_us: Option<u64>,
@@ -98,7 +98,7 @@ impl SessionCounters {
                 last.count += 1;
                 last.errors += errors;
             }
-            _ => self.replies.push(ReplyRun {
+            _ => self.replies.push(ReplyTally {
                 db,
                 began_us,
                 count: 1,

@@ -3,7 +3,7 @@
 use super::{RedisFrontend, Session};
 use crate::reply as parse;
 use bytes::Bytes;
-use rangekv_model_redis::answer::ReplyCategory;
+use rangekv_model_redis::range_answer::ReplyCategory;
 use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_proto::backup::deletion::Kind;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
 //! The shared state of a Redis frontend: its limits, its counters, and the process that it belongs to.
 
-use super::browser;
 use super::commands::clients::ClientRegistry;
-use super::commands::cluster::NodeRequest;
+use super::commands::cluster::LocalNodeTask;
 use super::commands::config::Settings;
 use super::commands::info::{LookupTotals, StatsBaseline};
 use super::commands::latency::LatencyMonitor;
@@ -10,19 +9,20 @@ use super::commands::sentinel::SentinelView;
 use super::commands::slots::ClusterView;
 use super::commands::slowlog::SlowLog;
 use super::counters;
+use super::cross_protocol;
+use super::database_count::MaxDatabaseIndex;
 use super::jobs::download::DownloadBudget;
 use super::jobs::wait_queue::WaitQueues;
-use super::layout::KnownLayout;
 use super::rates::ThroughputRates;
 use crate::metrics::FrontendMetrics;
 use crate::pubsub::{OutboxLimit, PubSubHub};
 use crate::resp::RequestLimits;
 use crate::tenant_load::TenantLoads;
-use crate::users::refusals::AclLog;
+use crate::users::acl_log::AclLog;
 use crate::users::Users;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::cache::MemoryQuota;
+use rangekv_model_redis::eviction::MemoryQuota;
 use rangekv_model_redis::layout::keys::DatabaseSet;
 use rangekv_model_redis::reply;
 use rangekv_proto::backup::deletion::Kind;
@@ -51,7 +51,7 @@ pub struct Config {
     pub replies_bytes: usize,
     /// Most bytes of one reply of `KEYS`.
     pub keys_reply_bytes_max: usize,
-    /// Bytes of a large value in one request to its range: a few [chunks](rangekv_model_redis::layout::text::CHUNK_BYTES),
+    /// Bytes of a large value in one request to its range: a few [chunks](rangekv_model_redis::layout::strings::CHUNK_BYTES),
     /// which fit into one entry of the log.
     pub upload_chunk_bytes: usize,
     /// The longest string that is fetched in one answer if commands follow its `GET`, in bytes. If none follow, the
@@ -206,7 +206,7 @@ pub trait NodeServices: Send + Sync {
 
     /// Runs a command that needs more than this frontend. Returns the reply, or `None`; then the reply
     /// goes to `sink` later, once, as the response to `token`.
-    fn run(&self, _: NodeRequest, _sink: Arc<dyn ReplySink>, _token: u64) -> Option<Bytes> {
+    fn run(&self, _: LocalNodeTask, _sink: Arc<dyn ReplySink>, _token: u64) -> Option<Bytes> {
         Some(reply::error("ERR this process is no part of a cluster"))
     }
 }
@@ -236,14 +236,14 @@ pub struct RedisFrontend {
     pub(super) users: Mutex<Arc<Users>>,
     /// Grows after each change of `users`.
     pub(super) users_generation: AtomicU64,
-    pub(super) known_layout: KnownLayout,
+    pub(super) known_layout: MaxDatabaseIndex,
     pub(super) refusals: AclLog,
     /// Bytes that clients who must log in have used beyond their own.
     pub(crate) unauthenticated_bytes: AtomicUsize,
     pub(super) slow: SlowLog,
     pub(super) latency: LatencyMonitor,
     pub(super) since: Mutex<StatsBaseline>,
-    pub(super) http_logged: browser::LastWarningTime,
+    pub(super) http_logged: cross_protocol::LastWarningTime,
     pub(super) rates: ThroughputRates,
     pub(super) downloading: DownloadBudget,
     pub(super) wait_queues: WaitQueues,
@@ -277,13 +277,13 @@ impl RedisFrontend {
             transactions,
             users: Mutex::default(),
             users_generation: AtomicU64::new(0),
-            known_layout: KnownLayout::default(),
+            known_layout: MaxDatabaseIndex::default(),
             refusals: AclLog::default(),
             unauthenticated_bytes: AtomicUsize::new(0),
             slow: SlowLog::default(),
             latency: LatencyMonitor::default(),
             since: Mutex::default(),
-            http_logged: browser::LastWarningTime::default(),
+            http_logged: cross_protocol::LastWarningTime::default(),
             rates: ThroughputRates::default(),
             downloading: DownloadBudget::new(&config),
             wait_queues: WaitQueues::default(),

@@ -9,18 +9,18 @@
 //! - No connection learns the name of a key to which its user has no right.
 //! - If another node may have missed a change, its target is told that all keys have changed.
 
-use super::commands::clients::{owners, Client};
-use super::pipeline::{CommandStage, Entry};
+use super::commands::clients::{owners, ClientHandle};
+use super::pipeline::{CommandStage, PipelineEntry};
 use super::{token, Session};
-use crate::pubsub::changes::{InvalidatedKeys, InvalidationQueue};
+use crate::pubsub::invalidation_queue::{InvalidatedKeys, InvalidationQueue};
 use crate::pubsub::wire::{bulk, header};
-use crate::pubsub::{PeerAnswer, PubSubRequest};
+use crate::pubsub::{PubSubRequest, PubSubResponse};
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::{number, reply};
 use rangekv_proto::{PeerCall, Response, StoreId};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -48,7 +48,7 @@ pub(super) struct Invalidations {
 
 /// The connection that hears of changes in the place of this one.
 pub(super) enum RedirectTarget {
-    Here(Weak<Client>),
+    Here(Weak<ClientHandle>),
     There(Box<RemoteRedirect>),
 }
 
@@ -135,7 +135,7 @@ fn no_answer() -> Bytes {
 }
 
 /// Whether the reply to a command may show a value from before a change that has arrived.
-fn is_under_way(entry: &Entry) -> bool {
+fn is_under_way(entry: &PipelineEntry) -> bool {
     entry.context.is_tracked
         && match entry.stage() {
             CommandStage::Waiting => false,
@@ -150,7 +150,7 @@ impl Session {
         &mut self,
         args: &mut Vec<Bytes>,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> bool {
         let Some(id) = named_target(args).filter(|_| !self.is_unauthenticated()) else {
             return false;
@@ -176,7 +176,7 @@ impl Session {
     }
 
     /// Takes in the command that [was kept back](Self::look_up_target). `exists` is `None` without an answer.
-    fn end_lookup(&mut self, exists: Option<bool>, now_ms: u64, stores: &dyn Stores) {
+    fn end_lookup(&mut self, exists: Option<bool>, now_ms: u64, stores: &dyn StoreSender) {
         let Some(mut lookup) = self.invalidations.lookup.take() else {
             return;
         };
@@ -227,7 +227,7 @@ impl Session {
             return;
         }
         // RESP2 has messages only for subscribers.
-        if self.state.protocol == Protocol::Resp3 || !self.pubsub.is_empty() {
+        if self.state.protocol == RespVersion::Resp3 || !self.pubsub.is_empty() {
             let rights = &self.login.user.rights;
             for change in redirected {
                 // The other connection may have such a key in its cache. So all keys count as changed.
@@ -271,7 +271,7 @@ impl Session {
             return;
         }
         match &self.invalidations.target {
-            None if self.state.protocol == Protocol::Resp2 => {}
+            None if self.state.protocol == RespVersion::Resp2 => {}
             None => changes.into_iter().for_each(|it| self.show_change(it)),
             Some(RedirectTarget::Here(client)) => match client.upgrade() {
                 Some(client) => client.leave_redirected(changes),
@@ -287,7 +287,7 @@ impl Session {
     }
 
     /// Goes on without an answer about a target if the time is over.
-    pub(super) fn expire_lookup(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub(super) fn expire_lookup(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         let lookup = self.invalidations.lookup.as_ref();
         if lookup.is_some_and(|lookup| lookup.until_ms <= now_ms) {
             self.end_lookup(None, now_ms, stores);
@@ -295,7 +295,7 @@ impl Session {
     }
 
     /// Sends changes to a target on another node, or gives up on a message that is unanswered for too long.
-    pub(super) fn redirect_changes(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub(super) fn redirect_changes(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         let Some(RedirectTarget::There(remote)) = &mut self.invalidations.target else {
             return;
         };
@@ -323,10 +323,10 @@ impl Session {
         token: u64,
         response: Option<Response>,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) {
-        let answer = response.and_then(|response| PeerAnswer::decode(&response.ok()?));
-        let exists = answer.map(|answer| answer == PeerAnswer::Count(1));
+        let answer = response.and_then(|response| PubSubResponse::decode(&response.ok()?));
+        let exists = answer.map(|answer| answer == PubSubResponse::Count(1));
         let lookup = self.invalidations.lookup.as_ref();
         if lookup.is_some_and(|lookup| lookup.token == token) {
             return self.end_lookup(exists, now_ms, stores);
@@ -362,7 +362,7 @@ impl Session {
 
     fn show_broken_redirect(&self) {
         self.client.gauges.lost_redirect.store(true, Relaxed);
-        if self.state.protocol == Protocol::Resp3 {
+        if self.state.protocol == RespVersion::Resp3 {
             let mut broken = BytesMut::new();
             header(&mut broken, b'>', 2);
             bulk(&mut broken, b"tracking-redir-broken");
@@ -379,9 +379,9 @@ impl Session {
 }
 
 /// The message to a client.
-fn message(protocol: Protocol, change: InvalidatedKeys) -> Bytes {
+fn message(protocol: RespVersion, change: InvalidatedKeys) -> Bytes {
     let mut out = BytesMut::new();
-    if protocol == Protocol::Resp3 {
+    if protocol == RespVersion::Resp3 {
         header(&mut out, b'>', 2);
         bulk(&mut out, b"invalidate");
     } else {
@@ -407,15 +407,15 @@ mod tests {
     fn messages_are_those_of_redis() {
         let keys = |count| Some(vec![Bytes::from_static(b"a"); count]);
         for (protocol, change, expected) in [
-            (Protocol::Resp3, keys(1), ">2 $10 invalidate *1 $1 a "),
-            (Protocol::Resp3, None, ">2 $10 invalidate _ "),
+            (RespVersion::Resp3, keys(1), ">2 $10 invalidate *1 $1 a "),
+            (RespVersion::Resp3, None, ">2 $10 invalidate _ "),
             (
-                Protocol::Resp2,
+                RespVersion::Resp2,
                 keys(2),
                 ">3 $7 message $20 __redis__:invalidate *2 $1 a $1 a ",
             ),
             (
-                Protocol::Resp2,
+                RespVersion::Resp2,
                 None,
                 ">3 $7 message $20 __redis__:invalidate $-1 ",
             ),

@@ -6,7 +6,7 @@ use super::secrets;
 use crate::reply as parse;
 use crate::session::Session;
 use bytes::Bytes;
-use rangekv_model_redis::table::action::{NodeCommand, RouterAction, SearchCommand};
+use rangekv_model_redis::table::action::{CrossNodeCommand, RouterAction, SearchCommand};
 use rangekv_model_redis::table::spec::{CommandFlags, CommandGroup, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_net::audit::{self, AuditOutcome, Entry};
@@ -51,7 +51,7 @@ impl Session {
         let removes_keys = matches!(
             spec.action,
             RouterAction::Node(
-                NodeCommand::Migrate | NodeCommand::Search(SearchCommand::DropIndex)
+                CrossNodeCommand::Migrate | CrossNodeCommand::Search(SearchCommand::DropIndex)
             )
         );
         let has_subcommands = spec.flags.contains(CommandFlags::CONTAINER);

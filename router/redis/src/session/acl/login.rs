@@ -15,9 +15,9 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::table::spec::CommandSpec;
 use rangekv_model_redis::table::subcommands;
-use rangekv_proto::UserTag;
+use rangekv_proto::UserNameHash;
 use rangekv_router::retry::RouterError;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(crate) struct LoginState {
     pub users: Arc<Users>,
     pub user: Arc<User>,
     /// Of `user`.
-    pub tag: UserTag,
+    pub tag: UserNameHash,
     /// The client has given a password, or none was needed when it connected.
     pub is_logged_in: bool,
     /// When it logged in, and with which password.
@@ -67,7 +67,7 @@ impl LoginState {
         let mut login = LoginState {
             generation,
             user: users.default_user().clone(),
-            tag: UserTag::default(),
+            tag: UserNameHash::default(),
             users,
             is_logged_in: false,
             logged_in_ms: now_ms,
@@ -100,7 +100,7 @@ impl LoginState {
         self.is_unauthenticated = !is_logged_in && !self.users.are_open();
         self.is_free =
             self.users.are_confirmed && !self.is_unauthenticated && user.rights.allow_everything();
-        self.tag = UserTag::of(&user.name);
+        self.tag = UserNameHash::of(&user.name);
         (self.user, self.is_logged_in) = (user, is_logged_in);
     }
 }
@@ -264,7 +264,7 @@ impl Session {
     }
 
     /// Ends the wait if the users are confirmed or the time is over.
-    pub(crate) fn resume(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub(crate) fn resume(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         let login = &mut self.login;
         let is_over = |until_ms: &mut u64| login.users.are_usable(now_ms) || *until_ms <= now_ms;
         if login.waits_until_ms.take_if(is_over).is_none() {

@@ -11,10 +11,10 @@ use crate::pubsub::ChannelKind;
 use crate::session::jobs::cross_range::is_exec;
 use crate::session::pipeline::CommandContext;
 use crate::session::Session;
-use crate::users::refusals::AclDenial;
+use crate::users::acl_log::AclDenial;
 use bytes::Bytes;
-use rangekv_model_redis::acl::{script_rights, AllowedDatabases, Denial, MissingRight};
-use rangekv_model_redis::codec::encode_command;
+use rangekv_model_redis::acl::{script_rights, AllowedDatabases, MissingRight, PermissionDenial};
+use rangekv_model_redis::command_codec::encode_command;
 use rangekv_model_redis::table::action::{RouterAction, TransactionCommand};
 use rangekv_model_redis::table::spec::{self, CommandFlags, CommandSpec};
 use rangekv_model_redis::table::subcommands;
@@ -181,7 +181,12 @@ impl Session {
     }
 
     /// Writes a denial to `ACL LOG` and to the audit log.
-    pub(crate) fn note_denial(&self, denial: &Denial, context: &'static str, command: &str) {
+    pub(crate) fn note_denial(
+        &self,
+        denial: &PermissionDenial,
+        context: &'static str,
+        command: &str,
+    ) {
         let (user, kind) = (&self.login.user.name, denial.lack.name());
         self.note_refusal(AclDenial::new(kind, context, &denial.object, user));
         let why = format!("no permission for this {kind}");

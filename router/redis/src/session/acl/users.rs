@@ -1,15 +1,15 @@
 //! `ACL`: shows and changes the [users](crate::users).
 
-use crate::session::commands::cluster::NodeRequest;
+use crate::session::commands::cluster::LocalNodeTask;
 use crate::session::commands::{help, integer, unknown_subcommand};
 use crate::session::pipeline::PendingCommand;
 use crate::session::Session;
 use crate::users::{AclChange, User};
 use bytes::Bytes;
-use rangekv_model_redis::acl::Selector;
+use rangekv_model_redis::acl::AclSelector;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, ReplyWriter};
-use rangekv_model_redis::table::action::{NodeCommand, RouterAction};
+use rangekv_model_redis::table::action::{CrossNodeCommand, RouterAction};
 use rangekv_model_redis::table::{command_docs, spec, subcommands};
 
 const HELP: &[&str] = &[
@@ -100,7 +100,7 @@ impl Session {
         &mut self,
         command: &PendingCommand,
         args: &[Bytes],
-    ) -> Result<NodeRequest, Bytes> {
+    ) -> Result<LocalNodeTask, Bytes> {
         self.login.changing = Some(command.number);
         let users = &self.login.users;
         let change = if args[1].eq_ignore_ascii_case(b"deluser") {
@@ -109,7 +109,7 @@ impl Session {
             let incarnation = self.seed.wrapping_mul(command.number + 1);
             AclChange::set(users, &args[2], &args[3..], incarnation)
         };
-        change.map(NodeRequest::Users)
+        change.map(LocalNodeTask::Users)
     }
 
     fn password(&self, bits: i64) -> Result<Bytes, Bytes> {
@@ -130,10 +130,10 @@ impl Session {
 /// Whether a command that is carried out by this [row](subcommands::row) changes the users.
 pub(crate) fn changes_users(row: &spec::CommandSpec, args: &[Bytes]) -> bool {
     match row.action {
-        RouterAction::Node(NodeCommand::ConfigSet) => {
+        RouterAction::Node(CrossNodeCommand::ConfigSet) => {
             subcommands::required_password(args).is_some()
         }
-        action => action == RouterAction::Node(NodeCommand::ChangeUsers),
+        action => action == RouterAction::Node(CrossNodeCommand::ChangeUsers),
     }
 }
 
@@ -141,7 +141,7 @@ pub(crate) fn changes_users(row: &spec::CommandSpec, args: &[Bytes]) -> bool {
 fn describe<'a>(reply: &'a mut ReplyWriter, user: &User) -> &'a mut ReplyWriter {
     // Redis has no such field, so only confined users show it.
     let has_databases = user.rights.are_confined();
-    let rules = |reply: &mut ReplyWriter, selector: &Selector| {
+    let rules = |reply: &mut ReplyWriter, selector: &AclSelector| {
         let mut field = |name: &[u8], value: &[u8]| _ = reply.bulk(name).bulk(value);
         field(b"commands", &selector.command_rules().join(&b' '));
         field(b"keys", &selector.key_rules().join(&b' '));

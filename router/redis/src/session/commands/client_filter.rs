@@ -2,7 +2,7 @@
 //!
 //! Where Redis has an option too, its errors are those of Redis.
 
-use super::clients::{Client, ClientType};
+use super::clients::{ClientHandle, ClientType};
 use super::integer;
 use bytes::Bytes;
 use parking_lot::MutexGuard;
@@ -11,7 +11,7 @@ use rangekv_model_redis::reply;
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
-/// The letters that Valkey takes for `FLAGS`. No connection has those that [`Client::flags`] does not know.
+/// The letters that Valkey takes for `FLAGS`. No connection has those that [`ClientHandle::flags`] does not know.
 const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
 
 /// The options of one command. A connection must match all of them.
@@ -97,7 +97,7 @@ impl<'a> ClientFilter<'a> {
     }
 
     /// Whether a connection matches all options but `SKIPME`.
-    pub fn matches(&self, client: &Client, now_ms: u64) -> bool {
+    pub fn matches(&self, client: &ClientHandle, now_ms: u64) -> bool {
         let mut tests = self.tests.iter();
         tests.all(|(test, wanted)| test.holds(client, now_ms) == *wanted)
     }
@@ -172,7 +172,7 @@ impl<'a> FilterCondition<'a> {
         })
     }
 
-    fn holds(&self, client: &Client, now_ms: u64) -> bool {
+    fn holds(&self, client: &ClientHandle, now_ms: u64) -> bool {
         // A name that was never set is equal to nothing.
         let is = |has: &str, wanted: &[u8]| !has.is_empty() && has.as_bytes() == wanted;
         let state = || MutexGuard::map(client.seen.lock(), |seen| &mut seen.state);

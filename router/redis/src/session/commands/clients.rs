@@ -4,14 +4,14 @@
 //! ids are unique in the cluster, and say which node to ask. The counter begins at the time of the process's start, so a
 //! restart does not repeat the ids of the process before, unless that accepted more than 10,000 connections a second.
 
-use crate::pubsub::changes::{InvalidatedKeys, InvalidationQueue};
-use crate::pubsub::Outbox;
-use crate::session::usage::{ClientOrigin, ClientUsage, ClientUsageTable};
+use crate::pubsub::invalidation_queue::{InvalidatedKeys, InvalidationQueue};
+use crate::pubsub::PubSubOutbox;
+use crate::session::usage::{ClientIdentity, ClientUsage, ClientUsageTable};
 use crate::session::RedisFrontend;
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::StoreId;
@@ -53,7 +53,7 @@ pub trait ConnectionControl: Send + Sync {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ClientState {
     pub db: Database,
-    pub protocol: Protocol,
+    pub protocol: RespVersion,
     pub name: String,
     pub lib_name: String,
     pub lib_version: String,
@@ -69,7 +69,7 @@ pub(crate) struct ClientState {
     /// Subcommand of `last_command`, in lower case; empty if it has none.
     pub last_subcommand: String,
     /// What `SYNC` is to send.
-    pub snapshot: crate::session::jobs::snapshot::ReplconfOptions,
+    pub snapshot: crate::session::jobs::rdb_sync::ReplconfOptions,
 }
 
 impl ClientState {
@@ -115,7 +115,7 @@ pub(crate) struct ClientResources {
 }
 
 /// A connection, as other connections see it.
-pub struct Client {
+pub struct ClientHandle {
     /// Unique in the cluster, because it holds the low 20 bits of the store's id beside a counter.
     pub id: u64,
     /// The client's address.
@@ -129,7 +129,7 @@ pub struct Client {
     pub(in crate::session) seen: Mutex<ClientSnapshot>,
     pub(crate) gauges: ClientGauges,
     /// Created with the first subscription.
-    pub(super) outbox: OnceLock<Arc<Outbox>>,
+    pub(super) outbox: OnceLock<Arc<PubSubOutbox>>,
     /// Changes of the keys that this connection tracks.
     pub(crate) changes: InvalidationQueue,
     /// Changes of the keys that others track, and redirect to this connection.
@@ -166,7 +166,7 @@ const RUNS: u8 = 0;
 const WAITS: u8 = 1;
 
 /// A client counts as blocked, and `CLIENT UNBLOCK` can reach it, as long as this exists.
-pub(crate) struct BlockedGuard(Arc<Client>);
+pub(crate) struct BlockedGuard(Arc<ClientHandle>);
 
 impl Drop for BlockedGuard {
     fn drop(&mut self) {
@@ -190,7 +190,7 @@ pub(in crate::session) struct ClientSnapshot {
     holdings: ClientResources,
     /// When the client sent its last command.
     last_ms: u64,
-    /// The counters at the last [`take_growth`](Client::take_growth).
+    /// The counters at the last [`take_growth`](ClientHandle::take_growth).
     collected: [u64; 3],
 }
 
@@ -239,7 +239,7 @@ pub struct ClientRegistry {
     /// The frontend's clock, at most one [sample](crate::session::RedisFrontend::sample) ago. Other nodes' questions have no clock.
     now_ms: AtomicU64,
     /// The open connections by id, in random order. [`all`](Self::all) sorts them.
-    live: DashMap<u64, Arc<Client>>,
+    live: DashMap<u64, Arc<ClientHandle>>,
     /// The ids of the clients that must log in. Locked after `last_id`.
     unauthenticated_set: Mutex<BTreeSet<u64>>,
     pub(in crate::session) usages: ClientUsageTable,
@@ -275,7 +275,7 @@ impl ClientRegistry {
     }
 
     /// What the clients have done in the last 60 to 70 seconds, also on connections that are closed by now.
-    pub fn usage(&self) -> BTreeMap<ClientOrigin, ClientUsage> {
+    pub fn usage(&self) -> BTreeMap<ClientIdentity, ClientUsage> {
         self.collect_usage();
         self.usages.sums()
     }
@@ -295,7 +295,7 @@ impl ClientRegistry {
     }
 
     /// The open connection with this id.
-    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<ClientHandle>> {
         self.live.get(&id).map(|it| it.value().clone())
     }
 
@@ -307,7 +307,7 @@ impl ClientRegistry {
         control: Arc<dyn ConnectionControl>,
         now_ms: u64,
         clients_max: usize,
-    ) -> Option<Arc<Client>> {
+    ) -> Option<Arc<ClientHandle>> {
         let mut last_id = self.last_id.lock();
         while self.live.len() >= clients_max {
             self.counts.lock().refused += 1;
@@ -324,7 +324,7 @@ impl ClientRegistry {
             user: crate::users::DEFAULT.into(),
             ..ClientSnapshot::default()
         });
-        let client = Arc::new(Client {
+        let client = Arc::new(ClientHandle {
             id,
             address,
             local_address,
@@ -397,7 +397,7 @@ impl ClientRegistry {
         }
     }
 
-    /// Closes the connections that keep more than [`Client::LARGE_BYTES`] while they wait for their clients. Memory is
+    /// Closes the connections that keep more than [`ClientHandle::LARGE_BYTES`] while they wait for their clients. Memory is
     /// short, and would stay so as long as these clients do nothing.
     pub(crate) fn evict_large(&self) {
         for client in self.all() {
@@ -407,7 +407,7 @@ impl ClientRegistry {
             drop(seen);
             let messages = client.outbox.get().map_or(0, |outbox| outbox.waiting().1);
             let bytes = client.buffered() + queued.map_or(0, |(_, bytes)| bytes) + messages + kept;
-            if bytes > Client::LARGE_BYTES && !no_evict {
+            if bytes > ClientHandle::LARGE_BYTES && !no_evict {
                 self.count_short_of_memory(&client, bytes);
                 client.control.hang_up();
             }
@@ -415,7 +415,7 @@ impl ClientRegistry {
     }
 
     /// Counts and logs a connection that is closed because memory is short.
-    pub(crate) fn count_short_of_memory(&self, client: &Client, bytes: usize) {
+    pub(crate) fn count_short_of_memory(&self, client: &ClientHandle, bytes: usize) {
         self.counts.lock().evicted += 1;
         tracing::warn!(
             client = %client.address,
@@ -463,7 +463,7 @@ impl ClientRegistry {
     }
 
     /// All open connections, by id.
-    pub fn all(&self) -> Vec<Arc<Client>> {
+    pub fn all(&self) -> Vec<Arc<ClientHandle>> {
         let mut all = Vec::from_iter(self.live.iter().map(|it| it.value().clone()));
         all.sort_unstable_by_key(|client| client.id);
         all
@@ -475,7 +475,7 @@ fn add(counter: &AtomicU64, count: usize) {
     counter.store(counter.load(Relaxed) + count as u64, Relaxed);
 }
 
-impl Client {
+impl ClientHandle {
     /// A connection that holds more is closed when memory is short.
     pub(crate) const LARGE_BYTES: usize = 128 << 10;
 
@@ -560,7 +560,7 @@ impl Client {
     }
 
     /// The outbox in which the connection's messages wait. Creates it if there is none.
-    pub(crate) fn outbox(&self, frontend: &RedisFrontend) -> Arc<Outbox> {
+    pub(crate) fn outbox(&self, frontend: &RedisFrontend) -> Arc<PubSubOutbox> {
         let (hub, limit) = (&frontend.pubsub, frontend.config.messages_limit);
         let new = || hub.outbox(self.control.clone(), limit);
         self.outbox.get_or_init(new).clone()

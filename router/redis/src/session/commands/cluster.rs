@@ -1,7 +1,7 @@
 //! `CLUSTER`, `WAIT` and `WAITAOF`, for cluster clients and administrators.
 //!
 //! What this node knows is answered here, from [`super::slots`]. A command that needs other stores
-//! becomes a [`NodeRequest`], which the process runs. The connection starts no other command meanwhile.
+//! becomes a [`LocalNodeTask`], which the process runs. The connection starts no other command meanwhile.
 //!
 //! Every node answers for every slot, so no client is ever told `MOVED`: a client with an outdated
 //! slot map pays one more hop. `READONLY` and `ASKING` change nothing, since reads are linearizable
@@ -11,30 +11,30 @@ use super::migrate::{self, Migration};
 use super::slots::SlotMap;
 use super::{arity, debug, functions, help, info, integer, unknown_subcommand};
 use crate::session::jobs::keyspace_scan::{KeyspaceScan, KeyspaceScanJob};
-use crate::session::jobs::node_request::NodeRequestJob;
-use crate::session::jobs::snapshot::SnapshotJob;
+use crate::session::jobs::local_node_task::LocalNodeTaskJob;
+use crate::session::jobs::rdb_sync::RdbSyncJob;
 use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand, StartCondition};
 use crate::session::{ClusterMode, Session};
 use crate::users::AclChange;
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::printable;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::search;
-use rangekv_model_redis::table::action::{NodeCommand, SearchCommand};
+use rangekv_model_redis::table::action::{CrossNodeCommand, SearchCommand};
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::wait::WaitTarget;
-use rangekv_proto::{StoreId, UserTag};
-use rangekv_router::stores::Stores;
+use rangekv_proto::{StoreId, UserNameHash};
+use rangekv_router::stores::StoreSender;
 use std::sync::Weak;
 use NodeCommandAction::{Reply, Request, Scan};
 
 /// A task that a connection gives to its process. Stores are named as administrators name them: by name,
 /// number, or node id.
 #[derive(Clone, Debug)]
-pub enum NodeRequest {
+pub enum LocalNodeTask {
     /// Counts the replicas besides the leader that hold what was written at `key`.
     Wait {
         /// A key of the write; `None` = the connection has written nothing.
@@ -49,10 +49,10 @@ pub enum NodeRequest {
         /// Dropped when the client no longer waits.
         waiter: Weak<()>,
         /// Protocol version of the reply.
-        protocol: Protocol,
+        protocol: RespVersion,
     },
     /// A command about the placement driver's group.
-    Metaraft(MetaraftCommand, Protocol),
+    Metaraft(MetaraftCommand, RespVersion),
     /// Adds the store at this address to the cluster.
     Meet {
         /// A name or an IP address.
@@ -74,7 +74,7 @@ pub enum NodeRequest {
         changes: bool,
     },
     /// One of the commands `FT.*`, and its user. If it only reads, it ends when the third value has been dropped.
-    Search(search::SearchInvocation, UserTag, Option<Weak<()>>),
+    Search(search::SearchInvocation, UserNameHash, Option<Weak<()>>),
     /// Changes the users, on all nodes.
     Users(AclChange),
     /// Changes the settings, on all nodes.
@@ -166,34 +166,34 @@ impl Session {
     /// Starts a command of `CommandScope::Node`.
     pub(crate) fn start_for_node(
         &mut self,
-        action: NodeCommand,
+        action: CrossNodeCommand,
         command: &PendingCommand,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         let (args, CommandContext { db, protocol, .. }) = (&command.args[..], command.context);
         let start = match action {
-            NodeCommand::Cluster => self.begin_cluster(args, command.context, stores),
-            NodeCommand::Function => functions::start(args, protocol),
-            NodeCommand::ConfigSet => self.begin_config_set(command, args),
-            NodeCommand::ChangeUsers => self.change_users(command, args).map(Request),
-            NodeCommand::Debug => debug::start(args, protocol),
-            NodeCommand::Migrate => {
-                migrate::parse(args, db).map(|job| Request(NodeRequest::Migrate(job)))
+            CrossNodeCommand::Cluster => self.begin_cluster(args, command.context, stores),
+            CrossNodeCommand::Function => functions::start(args, protocol),
+            CrossNodeCommand::ConfigSet => self.begin_config_set(command, args),
+            CrossNodeCommand::ChangeUsers => self.change_users(command, args).map(Request),
+            CrossNodeCommand::Debug => debug::start(args, protocol),
+            CrossNodeCommand::Migrate => {
+                migrate::parse(args, db).map(|job| Request(LocalNodeTask::Migrate(job)))
             }
-            NodeCommand::Save => Ok(Request(NodeRequest::Save)),
-            NodeCommand::Search(name) => Ok(Request(self.search(name, args, db, protocol))),
-            NodeCommand::Shutdown => migrate::shutdown(args).map(Request),
-            NodeCommand::Sync => return SnapshotJob::start(self, command),
+            CrossNodeCommand::Save => Ok(Request(LocalNodeTask::Save)),
+            CrossNodeCommand::Search(name) => Ok(Request(self.search(name, args, db, protocol))),
+            CrossNodeCommand::Shutdown => migrate::shutdown(args).map(Request),
+            CrossNodeCommand::Sync => return RdbSyncJob::start(self, command),
             // Earlier writes must have been answered.
-            NodeCommand::Wait if !self.may_start(command, StartCondition::AllCalls) => {
+            CrossNodeCommand::Wait if !self.may_start(command, StartCondition::AllCalls) => {
                 return CommandStage::Waiting
             }
-            NodeCommand::Wait => self.wait(args, protocol).map(Request),
+            CrossNodeCommand::Wait => self.wait(args, protocol).map(Request),
         };
         match start {
             Ok(Reply(reply)) | Err(reply) => CommandStage::Done(reply),
             Ok(Scan(scan)) => KeyspaceScanJob::start_with(self, command, scan, stores),
-            Ok(Request(request)) => NodeRequestJob::start(self, command, request),
+            Ok(Request(request)) => LocalNodeTaskJob::start(self, command, request),
         }
     }
 
@@ -203,8 +203,8 @@ impl Session {
         name: SearchCommand,
         args: &[Bytes],
         db: Database,
-        protocol: Protocol,
-    ) -> NodeRequest {
+        protocol: RespVersion,
+    ) -> LocalNodeTask {
         // A cursor goes on with the rights of its aggregation.
         let command = if name == SearchCommand::Cursor {
             b"ft.aggregate"
@@ -223,7 +223,7 @@ impl Session {
             rights,
         };
         let reader = spec.is_readonly().then(|| self.ending.reader());
-        NodeRequest::Search(command, self.login.tag, reader)
+        LocalNodeTask::Search(command, self.login.tag, reader)
     }
 
     /// Answers `WAIT` or `WAITAOF` in an executed transaction with the number of replicas that hold
@@ -234,13 +234,13 @@ impl Session {
         number: u64,
         place: usize,
         args: &[Bytes],
-        protocol: Protocol,
+        protocol: RespVersion,
     ) -> Option<Bytes> {
         let mut node_request = match self.wait(args, protocol) {
             Ok(node_request) => node_request,
             Err(error) => return Some(error),
         };
-        if let NodeRequest::Wait {
+        if let LocalNodeTask::Wait {
             replicas, local, ..
         } = &mut node_request
         {
@@ -250,7 +250,7 @@ impl Session {
         self.request(node_request, number, place)
     }
 
-    fn slot_map(&mut self, stores: &dyn Stores) -> SlotMap {
+    fn slot_map(&mut self, stores: &dyn StoreSender) -> SlotMap {
         self.calls.refresh();
         let map = SlotMap::new(self.frontend.node.cluster(), self.calls.routes().routes());
         if !map.is_served() {
@@ -282,7 +282,7 @@ impl Session {
         &mut self,
         args: &[Bytes],
         context: CommandContext,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Result<NodeCommandAction, Bytes> {
         self.as_cluster()?;
         let sub = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
@@ -339,12 +339,12 @@ impl Session {
                     let text = "ERR I tried hard but I can't forget myself...";
                     return Err(reply::error(text));
                 }
-                return Ok(Request(NodeRequest::Forget(store)));
+                return Ok(Request(LocalNodeTask::Forget(store)));
             }
-            ("failover", []) => return Ok(Request(NodeRequest::Failover)),
+            ("failover", []) => return Ok(Request(LocalNodeTask::Failover)),
             // An election does not need the old leader.
             ("failover", [how]) if how.eq_ignore_ascii_case(b"force") => {
-                return Ok(Request(NodeRequest::Failover));
+                return Ok(Request(LocalNodeTask::Failover));
             }
             ("failover", [how]) if how.eq_ignore_ascii_case(b"takeover") => {
                 let text = "ERR TAKEOVER would lead without a majority, which no store does";
@@ -353,7 +353,7 @@ impl Session {
             ("failover", _) => return Err(reply::error("ERR syntax error")),
             ("metaraft", [sub, rest @ ..]) => {
                 let metaraft = metaraft(sub, rest)?;
-                return Ok(Request(NodeRequest::Metaraft(metaraft, protocol)));
+                return Ok(Request(LocalNodeTask::Metaraft(metaraft, protocol)));
             }
             ("meet", _) => return Err(arity("cluster|meet")),
             _ => return Err(unknown_subcommand("CLUSTER", &args[1])),
@@ -367,9 +367,9 @@ impl Session {
     }
 
     /// `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`.
-    fn wait(&mut self, args: &[Bytes], protocol: Protocol) -> Result<NodeRequest, Bytes> {
+    fn wait(&mut self, args: &[Bytes], protocol: RespVersion) -> Result<LocalNodeTask, Bytes> {
         let target = WaitTarget::parse(args).map_err(|error| error.to_reply())?;
-        Ok(NodeRequest::Wait {
+        Ok(LocalNodeTask::Wait {
             key: self.last_write.as_ref().map(|it| it.key.clone()),
             replicas: target.replicas,
             local: target.local,
@@ -384,7 +384,7 @@ impl Session {
 pub(crate) enum NodeCommandAction {
     Reply(Bytes),
     Scan(KeyspaceScan),
-    Request(NodeRequest),
+    Request(LocalNodeTask),
 }
 
 /// The slot of this number; `None` if it does not exist.
@@ -411,7 +411,7 @@ fn meet(host: &[u8], port: &[u8], bus: Option<&Bytes>) -> Result<NodeCommandActi
     if host.is_empty() || !host.bytes().all(|b| b.is_ascii_graphic()) {
         return Err(invalid());
     }
-    Ok(Request(NodeRequest::Meet {
+    Ok(Request(LocalNodeTask::Meet {
         host: host.to_owned(),
         port,
         bus_port,

@@ -3,11 +3,11 @@
 //! `CONFIG SET` is a node request: it is answered when the change is replicated. `requirepass` changes the user `default`.
 //! Errors are those of Redis.
 
-use super::cluster::{NodeCommandAction, NodeRequest};
+use super::cluster::{LocalNodeTask, NodeCommandAction};
 use super::{arity, help, unknown_subcommand};
 use crate::session::pipeline::PendingCommand;
 use crate::session::{ClusterMode, Config, RedisFrontend, Session};
-use crate::settings::{self, Setting, SettingScope, SettingValues, SettingsChange};
+use crate::settings::{self, SettingArea, SettingSpec, SettingValues, SettingsChange};
 use crate::settings::{
     BUSY_AFTER, CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
 };
@@ -77,7 +77,7 @@ impl Settings {
     }
 
     /// The value that `CONFIG GET` answers, after the changes in `pending`.
-    fn shown(&self, parameter: &Setting, pending: &SettingValues) -> String {
+    fn shown(&self, parameter: &SettingSpec, pending: &SettingValues) -> String {
         let stored = self.values.lock();
         let is_pending = pending.has(parameter);
         let values = if is_pending { pending } else { &stored };
@@ -91,7 +91,7 @@ impl Settings {
     }
 
     /// The value of a parameter, as it is stored.
-    pub(crate) fn text(&self, parameter: &Setting) -> String {
+    pub(crate) fn text(&self, parameter: &SettingSpec) -> String {
         self.values.lock().text(parameter).to_owned()
     }
 
@@ -177,7 +177,7 @@ impl Session {
             return Ok(NodeCommandAction::Reply(reply::ok()));
         }
         let change = SettingsChange { values, password };
-        Ok(NodeCommandAction::Request(NodeRequest::Settings(change)))
+        Ok(NodeCommandAction::Request(LocalNodeTask::Settings(change)))
     }
 
     /// Answers a `CONFIG` of an executed transaction. `new` collects the transaction's changes. Returns `None` if the
@@ -254,8 +254,8 @@ impl Session {
             ("save", String::new()),
         ];
         all.extend(BOUNDS.map(|(name, bound)| (name, bound.to_string())));
-        let shown = |it: &Setting| (it.name, settings.shown(it, pending));
-        all.extend(SettingScope::Redis.settings().map(shown));
+        let shown = |it: &SettingSpec| (it.name, settings.shown(it, pending));
+        all.extend(SettingArea::Redis.settings().map(shown));
         all.sort_unstable();
         all
     }
@@ -306,7 +306,7 @@ impl Session {
             }
             let is_alias = name == BUSY_AFTER_ALIAS;
             let Some(parameter) =
-                SettingScope::Redis.find(if is_alias { BUSY_AFTER.name } else { &name })
+                SettingArea::Redis.find(if is_alias { BUSY_AFTER.name } else { &name })
             else {
                 // Setting the current value changes nothing.
                 if pair[1].eq_ignore_ascii_case(current.as_bytes()) {

@@ -10,10 +10,10 @@ use crate::session::Session;
 use crate::settings::SettingValues;
 use bytes::Bytes;
 use rangekv_model_redis::acl::AllowedDatabases;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, ReplyWriter};
-use rangekv_model_redis::table::action::LocalCommand;
+use rangekv_model_redis::table::action::ConnectionCommand;
 use rangekv_model_redis::table::{command_docs, modules};
 
 const CLIENT_HELP: &[&str] = &[
@@ -66,26 +66,26 @@ impl Session {
     /// Answers a command about the connection or its frontend.
     pub(crate) fn connection_command(
         &mut self,
-        action: LocalCommand,
+        action: ConnectionCommand,
         args: &[Bytes],
         now_ms: u64,
     ) -> Bytes {
         let answer = match action {
-            LocalCommand::Ping => match args {
+            ConnectionCommand::Ping => match args {
                 [_] => Ok(reply::simple("PONG")),
                 [_, text] => Ok(reply::bulk(text)),
                 _ => Err(arity("ping")),
             },
-            LocalCommand::Echo => Ok(reply::bulk(&args[1])),
-            LocalCommand::Select => self.select(&args[1]),
-            LocalCommand::Hello => self.hello(args),
-            LocalCommand::Auth => self.auth(args),
-            LocalCommand::Quit => {
+            ConnectionCommand::Echo => Ok(reply::bulk(&args[1])),
+            ConnectionCommand::Select => self.select(&args[1]),
+            ConnectionCommand::Hello => self.hello(args),
+            ConnectionCommand::Auth => self.auth(args),
+            ConnectionCommand::Quit => {
                 self.ending.is_closing = true;
                 self.end_subscriptions();
                 Ok(reply::ok())
             }
-            LocalCommand::Reset => {
+            ConnectionCommand::Reset => {
                 self.end_subscriptions();
                 self.end_tracking();
                 self.frontend.pubsub.monitors.lock().remove(&self.client.id);
@@ -97,20 +97,20 @@ impl Session {
                 self.log_out();
                 Ok(reply::simple("RESET"))
             }
-            LocalCommand::Client => self.client_command(args, now_ms),
-            LocalCommand::Command => Ok(command_docs::command(args, self.state.protocol)),
-            LocalCommand::Info => Ok(self.info(args)),
-            LocalCommand::Config => self.config_command(args, &SettingValues::default()),
-            LocalCommand::Sentinel => self.sentinel_command(args),
-            LocalCommand::Slowlog => self.slowlog_command(args),
-            LocalCommand::CommandLog => self.commandlog_command(args),
-            LocalCommand::Latency => self.latency_command(args),
-            LocalCommand::Acl => self.acl_command(args),
-            LocalCommand::Memory => self.memory_command(args),
+            ConnectionCommand::Client => self.client_command(args, now_ms),
+            ConnectionCommand::Command => Ok(command_docs::command(args, self.state.protocol)),
+            ConnectionCommand::Info => Ok(self.info(args)),
+            ConnectionCommand::Config => self.config_command(args, &SettingValues::default()),
+            ConnectionCommand::Sentinel => self.sentinel_command(args),
+            ConnectionCommand::Slowlog => self.slowlog_command(args),
+            ConnectionCommand::CommandLog => self.commandlog_command(args),
+            ConnectionCommand::Latency => self.latency_command(args),
+            ConnectionCommand::Acl => self.acl_command(args),
+            ConnectionCommand::Memory => self.memory_command(args),
             // Reads are linearizable on every node, and slots do not migrate between nodes.
-            LocalCommand::ClusterOption => self.as_cluster().map(|()| reply::ok()),
-            LocalCommand::Time => Ok(self.time()),
-            LocalCommand::Monitor => Ok(self.monitor()),
+            ConnectionCommand::ClusterOption => self.as_cluster().map(|()| reply::ok()),
+            ConnectionCommand::Time => Ok(self.time()),
+            ConnectionCommand::Monitor => Ok(self.monitor()),
         };
         answer.unwrap_or_else(|error| error)
     }
@@ -125,8 +125,8 @@ impl Session {
         let mut protocol = self.state.protocol;
         if let Some(version) = args.get(1) {
             protocol = match integer(version) {
-                Ok(2) => Protocol::Resp2,
-                Ok(3) => Protocol::Resp3,
+                Ok(2) => RespVersion::Resp2,
+                Ok(3) => RespVersion::Resp3,
                 Ok(_) => return Err(reply::error("NOPROTO unsupported protocol version")),
                 Err(_) => {
                     let text = "ERR Protocol version is not an integer or out of range";

@@ -2,10 +2,10 @@
 //!
 //! `DEBUG SLEEP` lets the client wait for its reply. In Redis all clients wait: see `CLIENT PAUSE` for that.
 
-use super::cluster::{NodeCommandAction, NodeRequest};
+use super::cluster::{LocalNodeTask, NodeCommandAction};
 use super::help;
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 
@@ -27,7 +27,7 @@ const HELP: &[&str] = &[
 ];
 
 /// How a `DEBUG` command is answered. `Err` is its reply.
-pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAction, Bytes> {
+pub(crate) fn start(args: &[Bytes], protocol: RespVersion) -> Result<NodeCommandAction, Bytes> {
     let wrong = || CommandError::subcommand_syntax("DEBUG", &args[1]).to_reply();
     let reply = match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
         (b"sleep", [seconds]) => {
@@ -36,7 +36,7 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAct
             let seconds: f64 = seconds.and_then(|s| s.parse().ok()).unwrap_or(0.0);
             let ms = (seconds * 1000.0).clamp(0.0, SLEEP_MS_MAX) as u64;
             if ms > 0 {
-                return Ok(NodeCommandAction::Request(NodeRequest::Sleep(ms)));
+                return Ok(NodeCommandAction::Request(LocalNodeTask::Sleep(ms)));
             }
             reply::ok()
         }
@@ -51,7 +51,7 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAct
 
 /// A value of each type, the same as Redis answers.
 #[allow(clippy::approx_constant, reason = "Redis answers 3.141")]
-fn sample(kind: &[u8], protocol: Protocol) -> Result<Bytes, Bytes> {
+fn sample(kind: &[u8], protocol: RespVersion) -> Result<Bytes, Bytes> {
     let mut reply = ReplyWriter::new(protocol);
     match &kind.to_ascii_lowercase()[..] {
         b"string" => reply.bulk(b"Hello World"),

@@ -1,6 +1,6 @@
 //! `FUNCTION`, and the functions that `FCALL` runs. This node may have to [read](crate::functions) them first.
 
-use super::cluster::{NodeCommandAction, NodeRequest};
+use super::cluster::{LocalNodeTask, NodeCommandAction};
 use super::{help, unknown_subcommand};
 use crate::functions::{FunctionCache, LibraryRead};
 use crate::reply as parse;
@@ -9,7 +9,7 @@ use crate::session::pipeline::{CommandStage, PendingCommand};
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model::memory::make;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec::CommandSpec;
@@ -42,7 +42,7 @@ pub(crate) struct PendingLibraryRead {
 }
 
 /// What a `FUNCTION` command takes. `Err` is its reply.
-pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAction, Bytes> {
+pub(crate) fn start(args: &[Bytes], protocol: RespVersion) -> Result<NodeCommandAction, Bytes> {
     let name = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
     let changes = match &name[..] {
         "help" => return Ok(NodeCommandAction::Reply(help(protocol, "FUNCTION", HELP))),
@@ -53,7 +53,7 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAct
     let mut sent = args.to_vec();
     sent[0] = InternalCommand::Function.arg();
     let command = encode_command(protocol, Database::ZERO, &sent);
-    let request = NodeRequest::Functions { command, changes };
+    let request = LocalNodeTask::Functions { command, changes };
     Ok(NodeCommandAction::Request(request))
 }
 
@@ -90,8 +90,8 @@ impl Session {
                 is_done: false,
             };
             let read = [InternalCommand::Libraries.arg()];
-            let request = NodeRequest::Functions {
-                command: encode_command(Protocol::Resp2, Database::ZERO, &read),
+            let request = LocalNodeTask::Functions {
+                command: encode_command(RespVersion::Resp2, Database::ZERO, &read),
                 changes: false,
             };
             if let Some(reply) = self.request(request, command.number, 0) {

@@ -7,8 +7,8 @@ use crate::metrics::{CommandStats, FrontendMetricsSnapshot, OTHER};
 use crate::session::{node_id, ClusterMode, ClusterView, RedisFrontend, Session};
 use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
-use rangekv_model_redis::cache::MemoryQuota;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
+use rangekv_model_redis::eviction::MemoryQuota;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_model_redis::table::modules::{self, MODULES};
@@ -30,7 +30,7 @@ const SECTIONS: &[&str] = &[
     KEYSPACE,
 ];
 
-/// The section that [`keyspace`](crate::session::jobs::keyspace) fills in.
+/// The section that [`info_keyspace`](crate::session::jobs::info_keyspace) fills in.
 pub(crate) const KEYSPACE: &str = "keyspace";
 
 /// Sections that are shown only if they are named, or with everything.
@@ -150,7 +150,7 @@ pub(crate) fn shows(args: &[Bytes], section: &str) -> bool {
 }
 
 /// Lines as `INFO` answers them.
-pub(crate) fn reply(lines: &str, protocol: Protocol) -> Bytes {
+pub(crate) fn reply(lines: &str, protocol: RespVersion) -> Bytes {
     let mut reply = ReplyWriter::new(protocol);
     reply.verbatim(b"txt", lines.as_bytes());
     reply.finish()

@@ -14,7 +14,7 @@ use rangekv_model_redis::reply;
 use rangekv_proto::StoreId;
 
 /// The rule that makes the reply from the number of connections that the nodes have reached.
-pub(crate) struct KillCount {
+pub(crate) struct KillReplyRule {
     /// The connection that asks is closed too.
     is_own: bool,
     /// The command names one connection.
@@ -38,7 +38,7 @@ impl ClientRegistry {
     }
 }
 
-impl KillCount {
+impl KillReplyRule {
     /// The reply. `is_complete`: all nodes that were asked have answered.
     pub(crate) fn reply(&self, count: u64, is_complete: bool) -> Bytes {
         match count + u64::from(self.is_own) {
@@ -77,7 +77,7 @@ impl Session {
         if let Some(ids) = filter.ids() {
             others.retain(|store| ids.iter().any(|id| may_own(*store, *id as u64)));
         }
-        let reply_format = ReplyFormat::KillCount(KillCount {
+        let reply_format = ReplyFormat::KillCount(KillReplyRule {
             is_own,
             is_single: filter.is_single(),
             is_old_form,
@@ -102,7 +102,7 @@ pub(crate) fn unblock_question(args: &[Bytes], others: &mut Vec<StoreId>) -> Que
     // No connection has the id 0.
     let client = u64::try_from(integer(&args[2])?).unwrap_or(0);
     *others = owners(client, std::mem::take(others));
-    let reply_format = ReplyFormat::KillCount(KillCount {
+    let reply_format = ReplyFormat::KillCount(KillReplyRule {
         is_own: false,
         is_single: true,
         is_old_form: false,

@@ -1,6 +1,6 @@
 //! `MIGRATE` and `SHUTDOWN`: what they ask of the node.
 
-use super::cluster::NodeRequest;
+use super::cluster::LocalNodeTask;
 use super::integer;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
@@ -88,7 +88,7 @@ pub(crate) fn parse(args: &[Bytes], from_db: Database) -> Result<Migration, Byte
 }
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. Nothing is unsaved, so only `NOW` makes a difference.
-pub(crate) fn shutdown(args: &[Bytes]) -> Result<NodeRequest, Bytes> {
+pub(crate) fn shutdown(args: &[Bytes]) -> Result<LocalNodeTask, Bytes> {
     let (mut save, mut now, mut abort) = (None, false, false);
     let mut is_wrong = false;
     for option in &args[1..] {
@@ -107,7 +107,7 @@ pub(crate) fn shutdown(args: &[Bytes]) -> Result<NodeRequest, Bytes> {
     if abort {
         return Err(reply::error("ERR No shutdown in progress."));
     }
-    Ok(NodeRequest::Shutdown { now })
+    Ok(LocalNodeTask::Shutdown { now })
 }
 
 #[cfg(test)]

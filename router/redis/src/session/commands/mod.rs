@@ -24,12 +24,13 @@ pub(crate) mod tracking;
 pub(crate) mod transaction;
 
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::{number, reply};
+use rangekv_model_redis::number;
+use rangekv_model_redis::reply::{self, ReplyWriter};
 
 /// The reply to `command HELP`. As in Redis, a heading and the lines about `HELP` itself stand around `lines`.
-pub(crate) fn help(protocol: Protocol, command: &str, lines: &[&str]) -> Bytes {
+pub(crate) fn help(protocol: RespVersion, command: &str, lines: &[&str]) -> Bytes {
     let heading = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
     let all = [
         &[heading.as_str()],
@@ -37,6 +38,15 @@ pub(crate) fn help(protocol: Protocol, command: &str, lines: &[&str]) -> Bytes {
         &["HELP", "    Prints this help."],
     ];
     reply::lines(protocol, &all.concat())
+}
+
+/// The array of these replies.
+pub(crate) fn array_of(protocol: RespVersion, replies: &[Bytes]) -> Bytes {
+    let bytes: usize = replies.iter().map(Bytes::len).sum();
+    let mut all = ReplyWriter::with_capacity(protocol, 16 + bytes);
+    all.array(replies.len());
+    replies.iter().for_each(|reply| _ = all.raw(reply));
+    all.finish()
 }
 
 /// A number among a command's arguments, as Redis reads it. The error is the reply.

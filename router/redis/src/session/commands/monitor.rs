@@ -10,12 +10,12 @@ use crate::session::acl::secrets;
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::acl::script_rights;
-use rangekv_model_redis::codec::decode_command;
+use rangekv_model_redis::command_codec::decode_command;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, reply};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::fmt::Write;
 
 /// Whether only administrators use this command.
@@ -68,20 +68,26 @@ impl Session {
     }
 
     /// Shows a command to those who monitor the cluster.
-    pub(crate) fn show(&self, spec: &CommandSpec, args: &[Bytes], db: Database, to: &dyn Stores) {
+    pub(crate) fn show(
+        &self,
+        spec: &CommandSpec,
+        args: &[Bytes],
+        db: Database,
+        to: &dyn StoreSender,
+    ) {
         if !is_hidden(spec, args) {
             self.show_from(&self.client.address, args, db, to);
         }
     }
 
     /// Shows a command that a script has called.
-    pub(crate) fn show_called(&self, command: &Bytes, stores: &dyn Stores) {
+    pub(crate) fn show_called(&self, command: &Bytes, stores: &dyn StoreSender) {
         if let Ok(command) = decode_command(command) {
             self.show_from("lua", &command.args, command.db, stores);
         }
     }
 
-    fn show_from(&self, address: &str, args: &[Bytes], db: Database, stores: &dyn Stores) {
+    fn show_from(&self, address: &str, args: &[Bytes], db: Database, stores: &dyn StoreSender) {
         // `SELECT` is shown with the database that it chooses.
         let selected = super::transaction::selected(db.layout, args).unwrap_or(db);
         let micros = self.frontend.node.unix_micros();
@@ -97,7 +103,7 @@ impl Session {
     }
 
     /// Shows a transaction that is executed, with its commands. `args` is what its range gets.
-    pub(crate) fn show_transaction(&self, args: &[Bytes], db: Database, stores: &dyn Stores) {
+    pub(crate) fn show_transaction(&self, args: &[Bytes], db: Database, stores: &dyn StoreSender) {
         for command in exec::commands(args).unwrap_or_default() {
             if let Some(spec) = spec::lookup(&command.args[0]) {
                 let typed = script_rights::typed(&command.args);

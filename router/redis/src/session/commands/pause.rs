@@ -12,10 +12,10 @@ use crate::session::jobs::cross_range::is_exec;
 use crate::session::Session;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::codec::DecodedCommand;
+use rangekv_model_redis::command_codec::DecodedCommand;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::script::ScriptSource;
-use rangekv_model_redis::table::action::{BroadcastCommand, LocalCommand, RouterAction};
+use rangekv_model_redis::table::action::{BroadcastCommand, ConnectionCommand, RouterAction};
 use rangekv_model_redis::table::spec::{lookup, CommandFlags, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, number, reply};
@@ -104,7 +104,7 @@ impl Session {
         // `CLIENT` may end the pause.
         let is_client = matches!(
             spec.action,
-            RouterAction::Broadcast(Clients | Listen(LocalCommand::Client))
+            RouterAction::Broadcast(Clients | Listen(ConnectionCommand::Client))
         );
         self.frontend.pubsub.pause.is_on() && !is_client && self.hold_back(spec, args, now_ms)
     }

@@ -12,10 +12,12 @@
 //!   ([`super::transaction`]).
 //! - No message is written into a reply that has begun, or before that of a transaction that has taken effect.
 
-use super::kill::{self, KillCount};
+use super::kill::{self, KillReplyRule};
 use super::{help, scripting};
 use crate::pubsub::wire::{bulk, header};
-use crate::pubsub::{ChannelKind, Outbox, PeerAnswer, PubSubHub, PubSubRequest, SWITCH_MASTER};
+use crate::pubsub::{
+    ChannelKind, PubSubHub, PubSubOutbox, PubSubRequest, PubSubResponse, SWITCH_MASTER,
+};
 use crate::reply as parse;
 use crate::session::jobs::{CommandJob, JobContext, JobInput, JobStep};
 use crate::session::pipeline::{
@@ -23,16 +25,16 @@ use crate::session::pipeline::{
 };
 use crate::session::{token, Session};
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::script::messages::ScriptMessage;
 use rangekv_model_redis::table::action::{
-    BroadcastCommand, LocalCommand, RouterAction, SubscriptionCommand, TransactionCommand,
+    BroadcastCommand, ConnectionCommand, RouterAction, SubscriptionCommand, TransactionCommand,
 };
 use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::{PeerCall, Response, StoreId};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::repeat;
 use std::sync::Arc;
@@ -59,7 +61,7 @@ pub(crate) struct Subscriptions {
     id: u64,
     names: [BTreeSet<Bytes>; 3],
     /// Created with the first subscription.
-    outbox: Option<Arc<Outbox>>,
+    outbox: Option<Arc<PubSubOutbox>>,
     /// Bytes of messages that still wait in the outbox.
     left: usize,
     /// Since when `left` has been above the soft limit.
@@ -74,7 +76,7 @@ pub(crate) struct Subscriptions {
 
 /// A question to other nodes, and the job of a command that asks one.
 pub(crate) struct PeerQuery {
-    answer: PeerAnswer,
+    answer: PubSubResponse,
     /// Nodes that have not answered.
     missing: usize,
     /// A node has answered with an error.
@@ -97,7 +99,7 @@ pub(crate) enum ReplyFormat {
     Told(Bytes),
     Killed,
     /// Of `CLIENT KILL` and `CLIENT UNBLOCK`.
-    KillCount(KillCount),
+    KillCount(KillReplyRule),
     Names,
     HowManyNames,
     /// The channels that were asked for.
@@ -177,16 +179,16 @@ impl Session {
     /// The reply in the subscriber mode of RESP2 to a command that is refused or answered
     /// differently there.
     pub(crate) fn in_subscriber_mode(&self, spec: &CommandSpec, args: &[Bytes]) -> Option<Bytes> {
-        if self.state.protocol == Protocol::Resp3 || self.pubsub.is_empty() {
+        if self.state.protocol == RespVersion::Resp3 || self.pubsub.is_empty() {
             return None;
         }
-        if spec.action == RouterAction::Local(LocalCommand::Ping) && args.len() <= 2 {
-            let mut reply = ReplyWriter::new(Protocol::Resp2);
+        if spec.action == RouterAction::Local(ConnectionCommand::Ping) && args.len() <= 2 {
+            let mut reply = ReplyWriter::new(RespVersion::Resp2);
             let text = args.get(1).map_or(&b""[..], |text| text);
             reply.array(2).bulk(b"pong").bulk(text);
             return Some(reply.finish());
         }
-        use LocalCommand::{Ping, Quit, Reset};
+        use ConnectionCommand::{Ping, Quit, Reset};
         if let RouterAction::Subscription(_) | RouterAction::Local(Ping | Quit | Reset) =
             spec.action
         {
@@ -236,7 +238,7 @@ impl Session {
         action: BroadcastCommand,
         args: &[Bytes],
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Result<Bytes, Box<PeerQuery>> {
         // What earlier scripts have published comes first.
         self.send_messages(stores);
@@ -252,7 +254,7 @@ impl Session {
                 shard,
                 channel,
                 payload,
-            } => PeerAnswer::Count(hub.publish(*shard, channel, payload)),
+            } => PubSubResponse::Count(hub.publish(*shard, channel, payload)),
             ask => hub.answer(ask),
         };
         if others.is_empty() {
@@ -456,7 +458,7 @@ impl PeerQuery {
         action: BroadcastCommand,
         command: &PendingCommand,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         let may_hear_itself =
             matches!(action, BroadcastCommand::Publish(_)) && !session.pubsub.is_empty();
@@ -486,9 +488,9 @@ impl PeerQuery {
         &mut self,
         response: &Response,
         hub: &PubSubHub,
-        protocol: Protocol,
+        protocol: RespVersion,
     ) -> Option<Bytes> {
-        let answer = response.as_ref().ok().and_then(PeerAnswer::decode);
+        let answer = response.as_ref().ok().and_then(PubSubResponse::decode);
         if !answer.is_some_and(|answer| self.answer.add(answer)) {
             self.has_failed = true;
             self.unheard(1, hub);
@@ -498,7 +500,7 @@ impl PeerQuery {
     }
 
     /// The reply without the nodes that have not answered.
-    pub(crate) fn give_up(&self, hub: &PubSubHub, protocol: Protocol) -> Bytes {
+    pub(crate) fn give_up(&self, hub: &PubSubHub, protocol: RespVersion) -> Bytes {
         self.unheard(self.missing, hub);
         self.reply(protocol)
     }
@@ -510,9 +512,9 @@ impl PeerQuery {
         }
     }
 
-    fn reply(&self, protocol: Protocol) -> Bytes {
+    fn reply(&self, protocol: RespVersion) -> Bytes {
         match (&self.reply_format, &self.answer) {
-            (ReplyFormat::KillCount(reached), PeerAnswer::Count(count)) => {
+            (ReplyFormat::KillCount(reached), PubSubResponse::Count(count)) => {
                 reached.reply(*count, self.missing == 0 && !self.has_failed)
             }
             (reply_format, answer) => reply_format.reply(answer, protocol),
@@ -521,23 +523,23 @@ impl PeerQuery {
 }
 
 impl ReplyFormat {
-    pub(crate) fn reply(&self, answer: &PeerAnswer, protocol: Protocol) -> Bytes {
+    pub(crate) fn reply(&self, answer: &PubSubResponse, protocol: RespVersion) -> Bytes {
         match (self, answer) {
-            (Self::Published, PeerAnswer::Count(count)) => reply::int(*count as i64),
+            (Self::Published, PubSubResponse::Count(count)) => reply::int(*count as i64),
             (Self::Loaded(name), _) => reply::bulk(name),
-            (Self::KillCount(reached), PeerAnswer::Count(count)) => reached.reply(*count, true),
+            (Self::KillCount(reached), PubSubResponse::Count(count)) => reached.reply(*count, true),
             (Self::Told(reply), _) => reply.clone(),
-            (Self::Killed, PeerAnswer::Count(0)) => {
+            (Self::Killed, PubSubResponse::Count(0)) => {
                 reply::error("NOTBUSY No scripts in execution right now.")
             }
             (Self::Flushed | Self::Killed, _) => reply::ok(),
-            (Self::HowManyNames, PeerAnswer::Names(names)) => reply::int(names.len() as i64),
-            (Self::Names, PeerAnswer::Names(names)) => {
+            (Self::HowManyNames, PubSubResponse::Names(names)) => reply::int(names.len() as i64),
+            (Self::Names, PubSubResponse::Names(names)) => {
                 let mut out = ReplyWriter::new(protocol);
                 out.bulks(names);
                 out.finish()
             }
-            (Self::Counts(channels), PeerAnswer::Counts(counts)) => {
+            (Self::Counts(channels), PubSubResponse::Counts(counts)) => {
                 let mut out = ReplyWriter::new(protocol);
                 out.array(channels.len() * 2);
                 for (channel, count) in channels.iter().zip(counts) {
@@ -552,7 +554,7 @@ impl ReplyFormat {
 }
 
 /// The question of a `PUBSUB` command to other nodes, or its reply if it asks none.
-pub(crate) fn introspection(args: &[Bytes], protocol: Protocol) -> QuestionOrReply {
+pub(crate) fn introspection(args: &[Bytes], protocol: RespVersion) -> QuestionOrReply {
     let lower = args[1].to_ascii_lowercase();
     let shard = lower.starts_with(b"shard");
     match (&lower[..], &args[2..]) {
@@ -574,9 +576,9 @@ pub(crate) fn introspection(args: &[Bytes], protocol: Protocol) -> QuestionOrRep
     }
 }
 
-fn push_byte(protocol: Protocol) -> u8 {
+fn push_byte(protocol: RespVersion) -> u8 {
     match protocol {
-        Protocol::Resp2 => b'*',
-        Protocol::Resp3 => b'>',
+        RespVersion::Resp2 => b'*',
+        RespVersion::Resp3 => b'>',
     }
 }

@@ -2,16 +2,16 @@
 
 use super::pubsub::{introspection, QuestionOrReply, ReplyFormat};
 use super::{arity, help, info, unknown_subcommand};
-use crate::pubsub::{PeerAnswer, PubSubHub, PubSubRequest};
+use crate::pubsub::{PubSubHub, PubSubRequest, PubSubResponse};
 use crate::session::{token, RedisFrontend, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::RangeAnswer as Evaluated;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
+use rangekv_model_redis::range_answer::RangeAnswer as Evaluated;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::script::messages::ScriptMessage;
 use rangekv_model_redis::script::ScriptSource;
 use rangekv_proto::{PeerCall, StoreId};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 
 const HELP: &[&str] = &[
     "EXISTS <sha1> [<sha1> ...]",
@@ -63,7 +63,7 @@ pub(crate) fn resolve(hub: &PubSubHub, args: &mut [Bytes]) {
 }
 
 /// What a `SCRIPT` command asks of all nodes, or its reply if it asks nothing.
-pub(crate) fn question(hub: &PubSubHub, args: &[Bytes], protocol: Protocol) -> QuestionOrReply {
+pub(crate) fn question(hub: &PubSubHub, args: &[Bytes], protocol: RespVersion) -> QuestionOrReply {
     let lower = args[1].to_ascii_lowercase();
     match (&lower[..], &args[2..]) {
         (b"load", [text]) => {
@@ -106,13 +106,13 @@ pub(crate) fn question(hub: &PubSubHub, args: &[Bytes], protocol: Protocol) -> Q
 /// A command of a script that [asks about nodes](rangekv_model_redis::script::asks_nodes).
 pub(crate) struct ScriptNodeQuery {
     /// The question for other nodes and this node's answer, or else the reply.
-    asked: Result<(PubSubRequest, PeerAnswer, ReplyFormat), Bytes>,
-    protocol: Protocol,
+    asked: Result<(PubSubRequest, PubSubResponse, ReplyFormat), Bytes>,
+    protocol: RespVersion,
 }
 
 impl ScriptNodeQuery {
     /// Lets this node answer the command.
-    pub fn new(frontend: &RedisFrontend, db: u8, args: &[Bytes], protocol: Protocol) -> Self {
+    pub fn new(frontend: &RedisFrontend, db: u8, args: &[Bytes], protocol: RespVersion) -> Self {
         let asked = match &args[0].to_ascii_lowercase()[..] {
             b"info" => {
                 let text = frontend.info_text(args, Some(db), "localhost");
@@ -143,7 +143,7 @@ impl ScriptNodeQuery {
             Ok(asked) => asked,
             Err(reply) => return reply,
         };
-        for other in others.iter().filter_map(PeerAnswer::decode) {
+        for other in others.iter().filter_map(PubSubResponse::decode) {
             answer.add(other);
         }
         format.reply(&answer, self.protocol)
@@ -182,13 +182,13 @@ impl Session {
 
     /// Tells all clients with caches to empty them, because all keys are about to be removed. What they read again before
     /// that is told key by key.
-    pub(crate) fn tell_flushed(&mut self, stores: &dyn Stores) {
+    pub(crate) fn tell_flushed(&mut self, stores: &dyn StoreSender) {
         self.frontend.pubsub.answer(&PubSubRequest::Flushed);
         self.tell(&stores.others(), &PubSubRequest::Flushed, stores);
     }
 
     /// Tells other nodes something. Nobody waits for the answers.
-    pub(crate) fn tell(&self, others: &[StoreId], ask: &PubSubRequest, stores: &dyn Stores) {
+    pub(crate) fn tell(&self, others: &[StoreId], ask: &PubSubRequest, stores: &dyn StoreSender) {
         let encoded = ask.encode();
         // No unanswered command has this number.
         let token = token::new(token::QUESTION, self.pipeline.first().wrapping_sub(1), 0);
@@ -199,14 +199,14 @@ impl Session {
     }
 
     /// Takes in that the session has answered a command of a transaction. The messages behind that command may leave.
-    pub(crate) fn pass_turn(&mut self, stores: &dyn Stores) {
+    pub(crate) fn pass_turn(&mut self, stores: &dyn StoreSender) {
         self.send_messages(stores);
         self.pubsub.unsent.pop_front();
     }
 
     /// Publishes the messages of scripts that have taken effect, up to the next [turn](ScriptMessage::Turn), and shows their
     /// commands. Nobody waits for the answers.
-    pub(crate) fn send_messages(&mut self, stores: &dyn Stores) {
+    pub(crate) fn send_messages(&mut self, stores: &dyn StoreSender) {
         if self.pubsub.unsent.is_empty() {
             return;
         }

@@ -5,7 +5,7 @@
 
 use super::info::REDIS_VERSION;
 use super::{help, integer};
-use crate::session::jobs::snapshot::NO_STREAM;
+use crate::session::jobs::rdb_sync::NO_STREAM;
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;

@@ -11,7 +11,7 @@
 //! Shapes of the replies: Redis documentation, `CLUSTER NODES`, `CLUSTER SLOTS`, `CLUSTER SHARDS`.
 
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::layout::keys::{self, mix, SLOTS};
 use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_proto::{Replica, ReplicaRole, Route, StoreId};
@@ -106,7 +106,7 @@ impl ClusterView {
 
     /// `CLUSTER LINKS`: the links that this node has opened and that are up. Redis also shows links
     /// that other nodes have opened, and for each link its age and its waiting bytes.
-    pub fn links(&self, protocol: Protocol) -> Bytes {
+    pub fn links(&self, protocol: RespVersion) -> Bytes {
         let others = self.stores.iter().filter(|s| s.id != self.me && s.is_up);
         let linked: Vec<_> = others.collect();
         let mut reply = ReplyWriter::new(protocol);
@@ -198,7 +198,7 @@ impl SlotMap {
     }
 
     /// `CLUSTER REPLICAS`: a line for each store that replicates slots of `master`.
-    pub fn replicas(&self, master: StoreId, here: &str, protocol: Protocol) -> Bytes {
+    pub fn replicas(&self, master: StoreId, here: &str, protocol: RespVersion) -> Bytes {
         let owned = self.runs.iter().filter(|run| run.owner == Some(master));
         let replicas: BTreeSet<StoreId> = owned.flat_map(|run| run.replicas.clone()).collect();
         let stores = replicas.iter().filter_map(|id| self.view.store(*id));
@@ -227,7 +227,7 @@ impl SlotMap {
     }
 
     /// `CLUSTER SLOTS`.
-    pub fn slots(&self, here: &str, protocol: Protocol) -> Bytes {
+    pub fn slots(&self, here: &str, protocol: RespVersion) -> Bytes {
         let runs = self.runs.iter();
         let owned = Vec::from_iter(runs.filter_map(|it| Some((it, self.view.store(it.owner?)?))));
         let mut reply = ReplyWriter::with_capacity(protocol, 64 + owned.len() * 256);
@@ -247,7 +247,7 @@ impl SlotMap {
     }
 
     /// `CLUSTER SHARDS`: a shard consists of all slots with the same owner and the same replicas.
-    pub fn shards(&self, here: &str, protocol: Protocol) -> Bytes {
+    pub fn shards(&self, here: &str, protocol: RespVersion) -> Bytes {
         type Members<'a> = (Option<StoreId>, &'a [StoreId]);
         let mut shards: BTreeMap<Members, Vec<&SlotRun>> = BTreeMap::new();
         for run in self.runs.iter().filter(|run| run.owner.is_some()) {
@@ -437,7 +437,7 @@ mod tests {
 
     #[test]
     fn slots_name_the_owner_first_and_replicas_that_are_up() {
-        let slots = SlotMap::new(view(&[3]), &routes(Some(1))[..2]).slots("", Protocol::Resp2);
+        let slots = SlotMap::new(view(&[3]), &routes(Some(1))[..2]).slots("", RespVersion::Resp2);
         let node = |n: u64| {
             let id = node_id(0xab, StoreId(n));
             format!("*4\r\n$8\r\n10.0.0.{n}\r\n:6379\r\n$40\r\n{id}\r\n*0\r\n")
@@ -454,14 +454,14 @@ mod tests {
             range(4, &keys::slot_start(20), b"", Some(1)),
         ];
         let map = SlotMap::new(view(&[]), &half);
-        let shards = map.shards("", Protocol::Resp3);
+        let shards = map.shards("", RespVersion::Resp3);
         let shards = String::from_utf8_lossy(&shards).into_owned();
         assert!(shards.starts_with(
             "*2\r\n%2\r\n$5\r\nslots\r\n*4\r\n:0\r\n:9\r\n:20\r\n:16383\r\n$5\r\nnodes\r\n*3\r\n%6\r\n"
         ));
         assert_eq!(shards.matches("$6\r\nmaster\r\n").count(), 2);
         assert_eq!(shards.matches("$7\r\nreplica\r\n").count(), 4);
-        let replicas = map.replicas(StoreId(2), "", Protocol::Resp2);
+        let replicas = map.replicas(StoreId(2), "", RespVersion::Resp2);
         let replicas = String::from_utf8_lossy(&replicas).into_owned();
         let master = node_id(0xab, StoreId(2));
         assert!(replicas.contains(&format!("myself,slave {master} 0 0 7 connected\r\n")));

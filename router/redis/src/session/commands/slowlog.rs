@@ -48,10 +48,10 @@ const COMMANDLOG_HELP: &[&str] = &[
 
 /// The latest slow commands of all connections of a frontend.
 #[derive(Default)]
-pub(crate) struct SlowLog(Mutex<Entries>);
+pub(crate) struct SlowLog(Mutex<SlowLogEntries>);
 
 #[derive(Default)]
-struct Entries {
+struct SlowLogEntries {
     next_id: i64,
     /// The latest first.
     entries: VecDeque<SlowEntry>,

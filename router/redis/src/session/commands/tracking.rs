@@ -1,6 +1,6 @@
 //! `CLIENT TRACKING`, `CACHING`, `GETREDIR` and `TRACKINGINFO`: clients that keep what they have read.
 //!
-//! The node remembers which keys a client reads ([`ClientCaches`](crate::pubsub::caches::ClientCaches)), and hears of written keys from
+//! The node remembers which keys a client reads ([`TrackedKeys`](crate::pubsub::tracked_keys::TrackedKeys)), and hears of written keys from
 //! the leaders. `CLIENT TRACKING ON` is answered when the leaders know that. Replies and error texts are those of Redis 7.4.
 //!
 //! [`crate::session::invalidations`] tells the client of changes.
@@ -10,17 +10,17 @@
 
 use super::connection::on_or_off;
 use super::integer;
-use crate::pubsub::caches::TrackingClient;
+use crate::pubsub::tracked_keys::TrackingClient;
 use crate::pubsub::PubSubHub;
 use crate::session::jobs::cross_range::is_exec;
 use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand};
 use crate::session::Session;
 use bytes::Bytes;
-use rangekv_model_redis::codec::DecodedCommand;
+use rangekv_model_redis::command_codec::DecodedCommand;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::exec;
 use rangekv_model_redis::reply::{self, ReplyWriter};
-use rangekv_model_redis::table::action::{LocalCommand, RouterAction, TransactionCommand};
+use rangekv_model_redis::table::action::{ConnectionCommand, RouterAction, TransactionCommand};
 use rangekv_model_redis::table::spec::{
     self, CommandFlags, CommandGroup, CommandScope, CommandSpec,
 };
@@ -45,7 +45,7 @@ pub(crate) struct TrackingState {
 struct TrackedScript {
     /// The command's number.
     number: u64,
-    /// When it began, by [the node's count of writes](crate::pubsub::caches::ClientCaches::now).
+    /// When it began, by [the node's count of writes](crate::pubsub::tracked_keys::TrackedKeys::now).
     since: u64,
     /// The keys that it names. They count as read if the reply says nothing.
     named: BTreeSet<Bytes>,
@@ -338,7 +338,7 @@ impl Session {
             use RouterAction::{Local, Multi};
             use TransactionCommand::{Begin, Discard, Exec};
             self.tracking.caching = match found.map(|spec| spec.action) {
-                Some(Local(LocalCommand::Client) | Multi(Begin)) => true,
+                Some(Local(ConnectionCommand::Client) | Multi(Begin)) => true,
                 Some(Multi(Exec | Discard)) => false,
                 _ => self.transaction.queued().is_some(),
             };

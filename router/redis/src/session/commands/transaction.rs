@@ -14,41 +14,40 @@
 //!   its messages: none is published if the transaction was not executed, or if its outcome is
 //!   unknown.
 //! - Messages leave in the order of their commands, those of scripts included. A range does not say which script has
-//!   published what. So the router runs a transaction in which [a script follows a `PUBLISH`](Transaction::has_turns).
+//!   published what. So the router runs a transaction in which [a script follows a `PUBLISH`](MultiState::has_turns).
 //! - Queued commands are bounded in number and bytes.
 
 use super::pubsub::PeerQuery;
-use super::{arity, scripting};
+use super::{arity, array_of, scripting};
 use crate::pubsub::PubSubHub;
 use crate::reply as parse;
 use crate::session::acl::rights::REFUSED;
 use crate::session::acl::users::changes_users;
 use crate::session::jobs::{CommandJob, JobContext, JobInput, JobStep};
 use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand, PipelineBarrier};
-use crate::session::{NodeRequest, Session};
+use crate::session::{LocalNodeTask, Session};
 use crate::settings::{SettingValues, SettingsChange};
 use bytes::Bytes;
 use rangekv_model::memory::make;
-use rangekv_model_redis::codec::{encode_command, DecodedCommand, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, DecodedCommand, RespVersion};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::exec::COMMANDS_MAX;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
-use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::action::{
-    BroadcastCommand, ChannelKind, LocalCommand, NodeCommand, RouterAction, SubscriptionCommand,
-    TransactionCommand,
+    BroadcastCommand, ChannelKind, ConnectionCommand, CrossNodeCommand, RouterAction,
+    SubscriptionCommand, TransactionCommand,
 };
 use rangekv_model_redis::table::spec::{self, CommandFlags, CommandGroup, CommandSpec};
 use rangekv_model_redis::table::subcommands;
-use rangekv_model_redis::{exec, number};
+use rangekv_model_redis::{exec, number, reply};
 use rangekv_proto::Response;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
 /// The state of a connection's transaction.
 #[derive(Default)]
-pub(crate) struct Transaction {
+pub(crate) struct MultiState {
     /// `MULTI` was called.
     open: bool,
     /// A command could not be queued.
@@ -81,7 +80,7 @@ pub(crate) enum MultiStep {
 /// The job of a transaction that was executed, and whose reply waits for nodes.
 #[derive(Default)]
 pub(crate) struct ExecReplyJob {
-    protocol: Protocol,
+    protocol: RespVersion,
     /// Replies by place; empty where a reply is missing.
     places: Vec<Bytes>,
     /// Questions to other nodes, by place.
@@ -144,7 +143,7 @@ impl ExecReplyJob {
                 self.missing -= 1;
             }
         }
-        (self.missing == 0).then(|| self.reply())
+        (self.missing == 0).then(|| array_of(self.protocol, &self.places))
     }
 
     /// Goes on without the nodes that have not answered. Returns the whole reply if nothing else is
@@ -158,18 +157,9 @@ impl ExecReplyJob {
         }
         whole
     }
-
-    fn reply(&self) -> Bytes {
-        let mut whole = ReplyWriter::new(self.protocol);
-        whole.array(self.places.len());
-        for place in &self.places {
-            whole.raw(place);
-        }
-        whole.finish()
-    }
 }
 
-impl Transaction {
+impl MultiState {
     /// Whether the next command may be taken in.
     pub fn admits(&self) -> bool {
         self.awaited.is_none()
@@ -204,9 +194,9 @@ impl Transaction {
 
     /// Forgets everything but the awaited command.
     pub fn reset(&mut self) {
-        *self = Transaction {
+        *self = MultiState {
             awaited: self.awaited,
-            ..Transaction::default()
+            ..MultiState::default()
         };
     }
 
@@ -326,7 +316,7 @@ impl Session {
         let (full, mut db) = (self.frontend.node.full_databases(), context.db);
         for (spec, queued) in transaction.queued.iter().take_while(|_| !full.is_empty()) {
             db = selected(db.layout, queued).unwrap_or(db);
-            if let Some(error) = rangekv_model_redis::cache::refusal(full, db, spec, queued) {
+            if let Some(error) = rangekv_model_redis::eviction::refusal(full, db, spec, queued) {
                 return MultiStep::Reply(error);
             }
         }
@@ -377,12 +367,8 @@ impl Session {
         if to_range {
             return MultiStep::Send(sent_as);
         }
-        let mut places = ReplyWriter::new(context.protocol);
-        places.array(transaction.queued.len());
-        for _ in &transaction.queued {
-            places.nil();
-        }
-        MultiStep::Answered(places.finish())
+        let places = vec![reply::nil(context.protocol); transaction.queued.len()];
+        MultiStep::Answered(array_of(context.protocol, &places))
     }
 
     /// Awaits a command if it is a `WATCH`, or if it changes users or settings. Scripts are looked up and
@@ -391,9 +377,11 @@ impl Session {
         let (spec, args, number) = (command.spec, &command.args, command.number);
         let is_awaited = match spec.action {
             RouterAction::Multi(TransactionCommand::Watch)
-            | RouterAction::Node(NodeCommand::ConfigSet | NodeCommand::ChangeUsers) => true,
+            | RouterAction::Node(CrossNodeCommand::ConfigSet | CrossNodeCommand::ChangeUsers) => {
+                true
+            }
             // It takes the rights of the user when it starts, and a `RESET` behind it would give it those of `default`.
-            RouterAction::Node(NodeCommand::Search(_)) => !self.login.is_free,
+            RouterAction::Node(CrossNodeCommand::Search(_)) => !self.login.is_free,
             // They change the connection when they run.
             RouterAction::Broadcast(BroadcastCommand::Clients | BroadcastCommand::Listen(_)) => {
                 true
@@ -410,7 +398,7 @@ impl Session {
 
     /// Makes the reply to the first command, a transaction or a `WATCH`, from the ranges' answer. All earlier replies have
     /// gone out.
-    pub(crate) fn finish_first(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub(crate) fn finish_first(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         let Some(CommandStage::Answered(reply)) = self.pipeline.first_stage() else {
             return;
         };
@@ -460,7 +448,7 @@ impl Session {
         reply: Bytes,
         context: CommandContext,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         // `exec` has noted whether the frontend answers any of the commands.
         if self.transaction.awaited != Some(self.pipeline.first()) {
@@ -492,7 +480,7 @@ impl Session {
         }
         if let Some(&place) = executed.configuring.first() {
             let (values, password) = (std::mem::take(&mut executed.settings), None);
-            let store = NodeRequest::Settings(SettingsChange { values, password });
+            let store = LocalNodeTask::Settings(SettingsChange { values, password });
             if let Some(reply) = self.request(store, number, place) {
                 executed.answered(place, reply);
             }
@@ -503,7 +491,7 @@ impl Session {
             self.revoke();
         }
         if executed.missing == 0 {
-            return CommandStage::Done(executed.reply());
+            return CommandStage::Done(array_of(executed.protocol, &executed.places));
         }
         // The reply may confirm subscriptions that have messages already.
         self.pubsub.behind_reply.get_or_insert_default();
@@ -517,7 +505,7 @@ impl Session {
         place: usize,
         job: &mut ExecReplyJob,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<Bytes> {
         use RouterAction::{Broadcast, Local, Multi, Node, Server, Subscription};
         let (args, number) = (&command.args, self.pipeline.first());
@@ -535,7 +523,7 @@ impl Session {
             )),
             // As in Redis, all confirmations stand in the place of one reply.
             Subscription(action) => Some(self.change_subscriptions(action, row, args)),
-            Local(LocalCommand::Config) | Node(NodeCommand::ConfigSet) => {
+            Local(ConnectionCommand::Config) | Node(CrossNodeCommand::ConfigSet) => {
                 let reply = self.queued_config(args, &mut job.settings);
                 job.configuring.extend(reply.is_none().then_some(place));
                 reply
@@ -544,13 +532,13 @@ impl Session {
                 let asked = self.ask(number, place, action, args, now_ms, stores);
                 asked.map_err(|query| job.asking.push((place, query))).ok()
             }
-            Node(NodeCommand::Wait) => self.count_replicas(number, place, args, job.protocol),
-            Node(NodeCommand::Search(name)) => {
+            Node(CrossNodeCommand::Wait) => self.count_replicas(number, place, args, job.protocol),
+            Node(CrossNodeCommand::Search(name)) => {
                 let search = self.search(name, args, command.db, job.protocol);
                 self.request(search, number, place)
             }
             // An earlier command of the transaction may have subscribed.
-            Local(ping @ LocalCommand::Ping) => {
+            Local(ping @ ConnectionCommand::Ping) => {
                 let pong = self.in_subscriber_mode(row, args);
                 pong.or_else(|| Some(self.connection_command(ping, args, now_ms)))
             }
@@ -576,7 +564,7 @@ fn is_never_queued(spec: &CommandSpec) -> bool {
         RouterAction::Multi(action) => action != TransactionCommand::Unwatch,
         action => matches!(
             action,
-            RouterAction::Local(LocalCommand::Reset | LocalCommand::Quit)
+            RouterAction::Local(ConnectionCommand::Reset | ConnectionCommand::Quit)
         ),
     }
 }
@@ -588,21 +576,21 @@ fn refusal(spec: &'static CommandSpec, args: &[Bytes], follows_search: bool) -> 
     let replies = |subcommand: &Bytes| subcommand.eq_ignore_ascii_case(b"reply");
     match spec.action {
         // They change how replies are written, the transaction's own reply included.
-        RouterAction::Local(LocalCommand::Hello) => Some(not_allowed()),
-        RouterAction::Local(LocalCommand::Client) if args.get(1).is_some_and(replies) => {
+        RouterAction::Local(ConnectionCommand::Hello) => Some(not_allowed()),
+        RouterAction::Local(ConnectionCommand::Client) if args.get(1).is_some_and(replies) => {
             Some(not_allowed())
         }
         _ if spec.flags.contains(CommandFlags::NO_MULTI) => Some(not_allowed()),
         // They ask other nodes after the transaction was executed.
-        RouterAction::Node(NodeCommand::Wait) => None,
-        RouterAction::Node(NodeCommand::Search(_)) if spec.is_readonly() => None,
+        RouterAction::Node(CrossNodeCommand::Wait) => None,
+        RouterAction::Node(CrossNodeCommand::Search(_)) if spec.is_readonly() => None,
         _ if follows_search && !spec.is_readonly() && !exec::is_answered_by_router(args) => {
             refuse("can't follow a search in a transaction, since it may write")
         }
         _ if changes_users(spec, args) => Some(reply::error(
             "ERR users and passwords can't be changed inside a transaction",
         )),
-        RouterAction::Node(NodeCommand::ConfigSet) => None,
+        RouterAction::Node(CrossNodeCommand::ConfigSet) => None,
         // Their effects are not undone.
         RouterAction::Node(_) => refuse("can't be part of a transaction"),
         _ => None,

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 /// The highest number of a database. Each command reads it, so it has a cache line of its own.
 #[repr(align(128))]
-pub(super) struct KnownLayout(AtomicU8);
+pub(super) struct MaxDatabaseIndex(AtomicU8);
 
-impl Default for KnownLayout {
+impl Default for MaxDatabaseIndex {
     fn default() -> Self {
-        KnownLayout(AtomicU8::new(DatabaseLayout::DEFAULT.last()))
+        MaxDatabaseIndex(AtomicU8::new(DatabaseLayout::DEFAULT.last()))
     }
 }
 

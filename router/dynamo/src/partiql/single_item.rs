@@ -9,14 +9,14 @@
 //! | `DELETE` | delete | the item is absent, or the rest holds |
 //! | `SELECT` in a batch or transaction | get | there must be no rest |
 
-use super::statement::{Clause, Columns, Statement, StatementAction};
-use super::writer::ExpressionWriter;
+use super::statement::{SelectList, Statement, StatementAction, WhereClause};
+use super::to_expressions::ExpressionWriter;
 use super::{invalid, pass_on, response_of, Result};
 use crate::api::items;
 use crate::backend::Backend;
 use crate::error::{DynamoError, Exception};
 use crate::json::item_json;
-use crate::request::Parameters;
+use crate::request::RequestParams;
 use rangekv_model_dynamo::command::ItemAction;
 use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema};
 use rangekv_model_dynamo::value::{DynamoValue, Item};
@@ -33,7 +33,7 @@ pub struct SingleItemRequest {
     /// As GetItem, PutItem and so on take it, and as an operation of a transaction.
     pub request: Json,
     /// Which parts of the item are answered.
-    pub columns: Columns,
+    pub columns: SelectList,
 }
 
 impl SingleItemRequest {
@@ -41,7 +41,7 @@ impl SingleItemRequest {
     pub async fn of<B: Backend>(
         backend: &B,
         statement: &Statement,
-        options: &Parameters<'_>,
+        options: &RequestParams<'_>,
         operation: &str,
     ) -> Result<SingleItemRequest> {
         let (_, table) = items::usable(backend, &statement.table).await?;
@@ -50,7 +50,7 @@ impl SingleItemRequest {
         let passed = ["ConsistentRead", "ReturnValuesOnConditionCheckFailure"];
         pass_on(options, &passed, &mut request);
         let mut writer = ExpressionWriter::default();
-        let mut answered = Columns::default();
+        let mut answered = SelectList::default();
         let verb = match &statement.action {
             StatementAction::Select { columns, .. } => {
                 answered = columns.clone();
@@ -93,10 +93,10 @@ impl SingleItemRequest {
     pub async fn run<B: Backend>(
         mut self,
         backend: &B,
-        outer: &Parameters<'_>,
+        outer: &RequestParams<'_>,
     ) -> Result<(Option<Json>, Json)> {
         pass_on(outer, &["ReturnConsumedCapacity"], &mut self.request);
-        let request = Parameters::of(&self.request)?;
+        let request = RequestParams::of(&self.request)?;
         let (mut response, member) = match self.verb {
             ItemAction::Get => (response_of(&items::get(backend, request).await?)?, "Item"),
             verb => match items::write(backend, request, verb).await {
@@ -132,7 +132,7 @@ fn key_and_rest<'a>(
     statement: &'a Statement,
     schema: &KeySchema,
     operation: &str,
-) -> Result<(Item, Vec<&'a Clause>)> {
+) -> Result<(Item, Vec<&'a WhereClause>)> {
     let refusal = |attribute: &str| {
         match statement.action {
         StatementAction::Select { .. } => invalid(format!("Select statements within {operation} must specify the primary key in the where clause.")),
@@ -141,7 +141,7 @@ fn key_and_rest<'a>(
         _ => invalid("Where clause does not contain a mandatory equality on all key attributes"),
     }
     };
-    let mut rest: Vec<&Clause> = statement.clauses.iter().collect();
+    let mut rest: Vec<&WhereClause> = statement.clauses.iter().collect();
     let mut key = Item::new();
     for attribute in schema.attributes() {
         let name = &attribute.name;

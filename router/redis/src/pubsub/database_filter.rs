@@ -4,7 +4,7 @@
 use crate::users::User;
 use bytes::Bytes;
 use parking_lot::RwLock;
-use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::acl::AclRights;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ impl ConfinedConnections {
     }
 
     /// Whether the connection's user is not confined, or has rights that pass `test`.
-    pub fn allows(&self, id: u64, test: impl FnOnce(&Rights) -> bool) -> bool {
+    pub fn allows(&self, id: u64, test: impl FnOnce(&AclRights) -> bool) -> bool {
         self.0.read().get(&id).is_none_or(|user| test(&user.rights))
     }
 

@@ -4,11 +4,11 @@
 //! read it again then. A client that listens to prefixes is told of every written key with one of them. As in Redis, the
 //! databases are not told apart, except that a confined user hears only of its own.
 //!
-//! Invariant: a key is [remembered](ClientCaches::read) before it is read. So a write after the read finds it here.
+//! Invariant: a key is [remembered](TrackedKeys::read) before it is read. So a write after the read finds it here.
 //! What a script reads is known only afterwards. Then [`LastWriteStamp`]s say whether a key may have been written meanwhile.
 
-use super::confinement::ConfinedConnections;
-use crate::session::Client;
+use super::database_filter::ConfinedConnections;
+use crate::session::ClientHandle;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseSet};
@@ -29,7 +29,7 @@ const STAMPS: usize = 1 << 14;
 /// A client that tracks keys.
 pub struct TrackingClient {
     /// The connection that has read the keys.
-    pub client: Arc<Client>,
+    pub client: Arc<ClientHandle>,
     /// Its id if it does not want to hear of its own writes; otherwise 0.
     pub author: u64,
     /// It hears of all keys with one of these prefixes; `None`: of the keys that it has read.
@@ -38,7 +38,7 @@ pub struct TrackingClient {
 
 /// The keys that this node's clients may have cached, for the invalidations of `CLIENT TRACKING`.
 #[derive(Default)]
-pub struct ClientCaches {
+pub struct TrackedKeys {
     clients: AtomicUsize,
     table: Mutex<TrackingTable>,
 }
@@ -75,7 +75,7 @@ struct LastWriteStamp {
 
 /// Sizes of the table, for `INFO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CacheMetrics {
+pub struct TrackingMetrics {
     /// Keys that clients have read.
     pub keys: usize,
     /// The same, once for each client.
@@ -84,7 +84,7 @@ pub struct CacheMetrics {
     pub prefixes: usize,
 }
 
-impl ClientCaches {
+impl TrackedKeys {
     /// Number of clients that track keys.
     pub fn clients(&self) -> usize {
         self.clients.load(Ordering::Relaxed)
@@ -265,11 +265,11 @@ impl ClientCaches {
     }
 
     /// The current sizes.
-    pub fn metrics(&self) -> CacheMetrics {
+    pub fn metrics(&self) -> TrackingMetrics {
         let table = self.table.lock();
         let clients = table.clients.values();
         let prefixes = clients.filter_map(|tracker| tracker.prefixes.as_ref());
-        CacheMetrics {
+        TrackingMetrics {
             keys: table.keys.len(),
             items: table.keys.values().map(BTreeSet::len).sum(),
             prefixes: prefixes.flatten().collect::<BTreeSet<_>>().len(),

@@ -3,11 +3,11 @@
 //! Invariant: names and values become placeholders, and functions come from a list. So no text of the client can change
 //! the structure of an expression.
 
-use super::statement::{Clause, StatementAction, Term};
+use super::statement::{PartiqlExpr, StatementAction, WhereClause};
 use super::{invalid, Result};
 use crate::error::DynamoError;
 use crate::json::item_json;
-use rangekv_model_dynamo::expr::path::{Path, PathStep};
+use rangekv_model_dynamo::expr::path::{DocumentPath, PathStep};
 use rangekv_model_dynamo::expr::{self, ExpressionKind, Placeholders};
 use rangekv_model_dynamo::value::DynamoValue;
 use serde_json::{json, Value as Json};
@@ -26,7 +26,7 @@ const FUNCTIONS: [&str; 8] = [
 ];
 
 /// Checks the term after `WHERE`, and cuts it at each outer `AND`.
-pub fn clauses(filter: Option<Term>) -> Result<Vec<Clause>> {
+pub fn clauses(filter: Option<PartiqlExpr>) -> Result<Vec<WhereClause>> {
     if let Some(filter) = &filter {
         let text = ExpressionWriter::default().condition(filter)?;
         expr::check_size(ExpressionKind::Condition, &text).map_err(of_statement)?;
@@ -34,16 +34,15 @@ pub fn clauses(filter: Option<Term>) -> Result<Vec<Clause>> {
     let mut clauses = Vec::new();
     let mut todo = Vec::from_iter(filter);
     while let Some(term) = todo.pop() {
-        if let Term::And(terms) = term {
+        if let PartiqlExpr::And(terms) = term {
             todo.extend(terms.into_iter().rev());
             continue;
         }
         let mut writer = ExpressionWriter::default();
         let text = writer.condition(&term)?;
-        let condition =
-            expr::parse_condition(ExpressionKind::Condition, &text, &writer.placeholders())
-                .map_err(of_statement)?;
-        clauses.push(Clause { term, condition });
+        let condition = expr::parse_condition(ExpressionKind::Condition, &text, &writer.0)
+            .map_err(of_statement)?;
+        clauses.push(WhereClause { term, condition });
     }
     Ok(clauses)
 }
@@ -55,11 +54,11 @@ pub fn check(action: &StatementAction) -> Result<()> {
         StatementAction::Update(changes) => {
             let text = writer.update(changes)?;
             expr::check_size(ExpressionKind::Update, &text).map_err(of_statement)?;
-            expr::parse_update(&text, &writer.placeholders()).map(drop)
+            expr::parse_update(&text, &writer.0).map(drop)
         }
         StatementAction::Select { columns, .. } if columns.paths().next().is_some() => {
             let paths: Vec<String> = columns.paths().map(|path| writer.path(path)).collect();
-            expr::parse_projection(&paths.join(","), &writer.placeholders()).map(drop)
+            expr::parse_projection(&paths.join(","), &writer.0).map(drop)
         }
         _ => Ok(()),
     };
@@ -80,50 +79,49 @@ fn of_statement(why: String) -> DynamoError {
 
 /// Collects the placeholders of the expressions of one request.
 #[derive(Default)]
-pub struct ExpressionWriter {
-    names: BTreeMap<String, String>,
-    values: BTreeMap<String, DynamoValue>,
-}
+pub struct ExpressionWriter(Placeholders);
 
 impl ExpressionWriter {
     /// Adds the placeholders to the request that has the expressions.
     pub fn finish(self, request: &mut Json) {
-        if !self.names.is_empty() {
-            request["ExpressionAttributeNames"] = json!(self.names);
+        if !self.0.names.is_empty() {
+            request["ExpressionAttributeNames"] = json!(self.0.names);
         }
-        if !self.values.is_empty() {
-            request["ExpressionAttributeValues"] = item_json(&self.values);
+        if !self.0.values.is_empty() {
+            request["ExpressionAttributeValues"] = item_json(&self.0.values);
         }
     }
 
     /// A new placeholder for an attribute's name.
     pub fn name(&mut self, name: &str) -> String {
-        let placeholder = format!("#{:x}", self.names.len());
-        self.names.insert(placeholder.clone(), name.to_owned());
+        let placeholder = format!("#{:x}", self.0.names.len());
+        self.0.names.insert(placeholder.clone(), name.to_owned());
         placeholder
     }
 
     /// A new placeholder for a value.
     pub fn value(&mut self, value: &DynamoValue) -> String {
-        let placeholder = format!(":{:x}", self.values.len());
-        self.values.insert(placeholder.clone(), value.clone());
+        let placeholder = format!(":{:x}", self.0.values.len());
+        self.0.values.insert(placeholder.clone(), value.clone());
         placeholder
     }
 
     /// The condition that all `clauses` hold. It binds as tightly as `AND`.
-    pub fn all(&mut self, clauses: &[&Clause]) -> Result<String> {
+    pub fn all(&mut self, clauses: &[&WhereClause]) -> Result<String> {
         let terms = clauses.iter().map(|clause| &clause.term);
         self.join(terms, " AND ", Self::bracketed)
     }
 
     /// The update expression of an `UPDATE`.
-    pub fn update(&mut self, changes: &[(Path, Option<Term>)]) -> Result<String> {
+    pub fn update(&mut self, changes: &[(DocumentPath, Option<PartiqlExpr>)]) -> Result<String> {
         let mut sections = BTreeMap::<&str, Vec<String>>::new();
         for (path, term) in changes {
             let target = self.path(path);
             let (section, text) = match term {
                 None => ("REMOVE", target),
-                Some(Term::Call(name, arguments)) if name == "set_add" || name == "set_delete" => {
+                Some(PartiqlExpr::Call(name, arguments))
+                    if name == "set_add" || name == "set_delete" =>
+                {
                     let section = if name == "set_add" { "ADD" } else { "DELETE" };
                     let set = self.value(elements(section, path, arguments)?);
                     (section, format!("{target} {set}"))
@@ -138,60 +136,60 @@ impl ExpressionWriter {
         Ok(sections.collect::<Vec<_>>().join(" "))
     }
 
-    fn condition(&mut self, term: &Term) -> Result<String> {
-        let operand = |writer: &mut Self, term: &Term| writer.operand(term, "Condition");
+    fn condition(&mut self, term: &PartiqlExpr) -> Result<String> {
+        let operand = |writer: &mut Self, term: &PartiqlExpr| writer.operand(term, "Condition");
         match term {
-            Term::And(terms) => self.join(terms, " AND ", Self::bracketed),
-            Term::Or(terms) => self.join(terms, " OR ", Self::bracketed),
-            Term::Not(inner) => Ok(format!("NOT {}", self.bracketed(inner)?)),
-            Term::Compare(symbol, both) => self.join(&both[..], symbol, operand),
-            Term::Between(all) => {
+            PartiqlExpr::And(terms) => self.join(terms, " AND ", Self::bracketed),
+            PartiqlExpr::Or(terms) => self.join(terms, " OR ", Self::bracketed),
+            PartiqlExpr::Not(inner) => Ok(format!("NOT {}", self.bracketed(inner)?)),
+            PartiqlExpr::Compare(symbol, both) => self.join(&both[..], symbol, operand),
+            PartiqlExpr::Between(all) => {
                 let bounds = self.join(&all[1..], " AND ", operand)?;
                 Ok(format!("{} BETWEEN {bounds}", operand(self, &all[0])?))
             }
-            Term::In(left, list) => {
+            PartiqlExpr::In(left, list) => {
                 let list = self.join(list, ",", operand)?;
                 Ok(format!("{} IN ({list})", operand(self, left)?))
             }
-            Term::Call(..) | Term::Arithmetic(..) => operand(self, term),
-            Term::Path(_) | Term::Value(_) => {
+            PartiqlExpr::Call(..) | PartiqlExpr::Arithmetic(..) => operand(self, term),
+            PartiqlExpr::Path(_) | PartiqlExpr::Value(_) => {
                 invalid("A condition in the WHERE clause must be a comparison or a function")
             }
         }
     }
 
-    fn bracketed(&mut self, term: &Term) -> Result<String> {
+    fn bracketed(&mut self, term: &PartiqlExpr) -> Result<String> {
         let text = self.condition(term)?;
         Ok(match term {
-            Term::And(_) | Term::Or(_) => format!("({text})"),
+            PartiqlExpr::And(_) | PartiqlExpr::Or(_) => format!("({text})"),
             _ => text,
         })
     }
 
     /// `place` is `Condition` or `Update`.
-    fn operand(&mut self, term: &Term, place: &str) -> Result<String> {
-        let inner = |writer: &mut Self, term: &Term| writer.operand(term, place);
+    fn operand(&mut self, term: &PartiqlExpr, place: &str) -> Result<String> {
+        let inner = |writer: &mut Self, term: &PartiqlExpr| writer.operand(term, place);
         match term {
-            Term::Path(path) => Ok(self.path(path)),
-            Term::Value(value) => Ok(self.value(value)),
-            Term::Call(name, _) if !FUNCTIONS.contains(&name.as_str()) => invalid(format!("Unrecognized function: {name}")),
-            Term::Call(name, arguments) if arguments.is_empty() => invalid(format!(
+            PartiqlExpr::Path(path) => Ok(self.path(path)),
+            PartiqlExpr::Value(value) => Ok(self.value(value)),
+            PartiqlExpr::Call(name, _) if !FUNCTIONS.contains(&name.as_str()) => invalid(format!("Unrecognized function: {name}")),
+            PartiqlExpr::Call(name, arguments) if arguments.is_empty() => invalid(format!(
                 "Incorrect number of operands for operator or function; operator or function: {name}, number of operands: 0"
             )),
-            Term::Call(name, arguments) => Ok(format!("{name}({})", self.join(arguments, ",", inner)?)),
-            Term::Arithmetic(symbol @ ("+" | "-"), both) if place == "Update" => {
+            PartiqlExpr::Call(name, arguments) => Ok(format!("{name}({})", self.join(arguments, ",", inner)?)),
+            PartiqlExpr::Arithmetic(symbol @ ("+" | "-"), both) if place == "Update" => {
                 Ok(format!("({})", self.join(&both[..], symbol, inner)?))
             }
-            Term::Arithmetic(symbol, _) | Term::Compare(symbol, _) => unsupported(place, symbol),
-            Term::Between(_) => unsupported(place, "BETWEEN"),
-            Term::In(..) => unsupported(place, "IN"),
-            Term::Not(_) => unsupported(place, "NOT"),
-            Term::And(_) => unsupported(place, "AND"),
-            Term::Or(_) => unsupported(place, "OR"),
+            PartiqlExpr::Arithmetic(symbol, _) | PartiqlExpr::Compare(symbol, _) => unsupported(place, symbol),
+            PartiqlExpr::Between(_) => unsupported(place, "BETWEEN"),
+            PartiqlExpr::In(..) => unsupported(place, "IN"),
+            PartiqlExpr::Not(_) => unsupported(place, "NOT"),
+            PartiqlExpr::And(_) => unsupported(place, "AND"),
+            PartiqlExpr::Or(_) => unsupported(place, "OR"),
         }
     }
 
-    fn path(&mut self, path: &Path) -> String {
+    fn path(&mut self, path: &DocumentPath) -> String {
         let mut text = self.name(&path.attribute);
         for step in &path.steps {
             text += &match step {
@@ -204,9 +202,9 @@ impl ExpressionWriter {
 
     fn join<'a>(
         &mut self,
-        terms: impl IntoIterator<Item = &'a Term>,
+        terms: impl IntoIterator<Item = &'a PartiqlExpr>,
         separator: &str,
-        write: impl Fn(&mut Self, &Term) -> Result<String>,
+        write: impl Fn(&mut Self, &PartiqlExpr) -> Result<String>,
     ) -> Result<String> {
         let mut texts = Vec::new();
         for term in terms {
@@ -214,17 +212,17 @@ impl ExpressionWriter {
         }
         Ok(texts.join(separator))
     }
-
-    fn placeholders(self) -> Placeholders {
-        Placeholders::new(self.names, self.values)
-    }
 }
 
 /// The set in `SET target = set_add(target, set)`, or in `set_delete`.
-fn elements<'a>(section: &str, target: &Path, arguments: &'a [Term]) -> Result<&'a DynamoValue> {
+fn elements<'a>(
+    section: &str,
+    target: &DocumentPath,
+    arguments: &'a [PartiqlExpr],
+) -> Result<&'a DynamoValue> {
     match arguments {
-        [Term::Path(path), second] if path == target => match second {
-            Term::Value(set) if set.is_set() => Ok(set),
+        [PartiqlExpr::Path(path), second] if path == target => match second {
+            PartiqlExpr::Value(set) if set.is_set() => Ok(set),
             _ => invalid(format!(
                 "The second argument to SET_{section} must be a value with type SET"
             )),

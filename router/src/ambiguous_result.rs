@@ -2,7 +2,7 @@
 //!
 //! The gateway names each write, and asks the replicas of the range to which it was sent. If the write took effect, the client
 //! gets its reply. If it has not, and never will, the gateway sends it again under a new id. The replicas' part is in
-//! `store/src/replica/outcomes.rs`.
+//! `store/src/replica/write_outcomes.rs`.
 //!
 //! Invariants:
 //! - A write has a name only if it was sent to a leader in one certain term. Otherwise nobody can say that it will never
@@ -35,12 +35,12 @@ pub struct WriteIdAllocator {
     boot: u64,
     taken: AtomicU64,
     /// Counters.
-    pub metrics: Metrics,
+    pub metrics: AmbiguityMetrics,
 }
 
 /// Counters of writes whose outcome was unknown. They only grow.
 #[derive(Debug, Default)]
-pub struct Metrics {
+pub struct AmbiguityMetrics {
     /// Writes for which a gateway has begun to ask.
     pub asked: AtomicU64,
     /// They had taken effect, and the client got the reply.
@@ -57,7 +57,7 @@ impl WriteIdAllocator {
         WriteIdAllocator {
             boot,
             taken: AtomicU64::new(0),
-            metrics: Metrics::default(),
+            metrics: AmbiguityMetrics::default(),
         }
     }
 
@@ -112,7 +112,7 @@ impl WriteIdBlock {
 
 /// What a gateway has found out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WriteFinding {
+pub enum WriteResolution {
     /// The result for the client: the write's reply, or that its reply is lost, or that nobody will know.
     Ended(Result<bytes::Bytes, RouterError>),
     /// The write has not taken effect, and never will. It may be sent again.
@@ -123,7 +123,7 @@ pub enum WriteFinding {
 
 /// A write whose outcome a gateway is finding out.
 #[derive(Clone, Debug)]
-pub struct AmbiguousResult {
+pub struct AmbiguousWrite {
     id: WriteId,
     sent: RequestTarget,
     sent_ms: u64,
@@ -139,7 +139,7 @@ pub struct AmbiguousResult {
     no_help: usize,
 }
 
-impl AmbiguousResult {
+impl AmbiguousWrite {
     /// Begins to resolve the ambiguous result of the write `id`, which was sent as `sent` by `route`, at `sent_ms` or later.
     pub fn new(
         names: &Arc<WriteIdAllocator>,
@@ -150,7 +150,7 @@ impl AmbiguousResult {
         why: &str,
     ) -> Self {
         count(&names.metrics.asked);
-        AmbiguousResult {
+        AmbiguousWrite {
             id,
             sent,
             sent_ms,
@@ -188,34 +188,39 @@ impl AmbiguousResult {
     }
 
     /// Takes in an answer. `routes_changed`: the routes have learned something from it.
-    pub fn hear(&mut self, answer: &Response, routes_changed: bool, now_ms: u64) -> WriteFinding {
-        let again = WriteFinding::AskAt(now_ms + backoff_ms(self.tries));
+    pub fn hear(
+        &mut self,
+        answer: &Response,
+        routes_changed: bool,
+        now_ms: u64,
+    ) -> WriteResolution {
+        let again = WriteResolution::AskAt(now_ms + backoff_ms(self.tries));
         let write_outcome = match answer {
             Ok(write_outcome) => WriteOutcome::decode(write_outcome.clone()),
             // The range was absorbed by another one, and its log is gone.
             Err(RequestError::EpochNotMatch { .. }) => return self.give_up("its range was merged"),
             Err(RequestError::RangeNotFound { .. }) => return self.no_help(again),
             Err(RequestError::NotLeader { .. }) if routes_changed => {
-                return WriteFinding::AskAt(now_ms)
+                return WriteResolution::AskAt(now_ms)
             }
             Err(_) => return again,
         };
         match write_outcome {
             Some(WriteOutcome::Done(Some(reply))) => {
                 count(&self.names.metrics.done);
-                WriteFinding::Ended(Ok(reply))
+                WriteResolution::Ended(Ok(reply))
             }
             Some(WriteOutcome::Done(None)) => {
                 count(&self.names.metrics.unknown);
-                WriteFinding::Ended(Err(RouterError::ReplyLost(self.why.clone())))
+                WriteResolution::Ended(Err(RouterError::ReplyLost(self.why.clone())))
             }
             Some(WriteOutcome::Absent { remembered_ms })
                 if self.is_within(remembered_ms, now_ms) =>
             {
                 count(&self.names.metrics.absent);
-                WriteFinding::Absent
+                WriteResolution::Absent
             }
-            Some(WriteOutcome::Absent { .. }) => self.no_help(WriteFinding::AskAt(now_ms)),
+            Some(WriteOutcome::Absent { .. }) => self.no_help(WriteResolution::AskAt(now_ms)),
             Some(WriteOutcome::Open) | None => again,
         }
     }
@@ -227,7 +232,7 @@ impl AmbiguousResult {
         remembered_ms == u64::MAX || age_ms <= remembered_ms / 5 * 4
     }
 
-    fn no_help(&mut self, again: WriteFinding) -> WriteFinding {
+    fn no_help(&mut self, again: WriteResolution) -> WriteResolution {
         self.no_help += 1;
         if self.no_help > 2 * self.members.len() {
             return self.give_up("no replica remembers it");
@@ -235,9 +240,9 @@ impl AmbiguousResult {
         again
     }
 
-    fn give_up(&self, why: &str) -> WriteFinding {
+    fn give_up(&self, why: &str) -> WriteResolution {
         let why = format!("{}; {why}", self.end());
-        WriteFinding::Ended(Err(RouterError::OutcomeUnknown(why)))
+        WriteResolution::Ended(Err(RouterError::OutcomeUnknown(why)))
     }
 
     /// There is no time left to find out.

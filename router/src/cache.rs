@@ -65,7 +65,7 @@ impl RequestTarget {
     }
 
     /// Whether the range, which holds `key`, has a later leader. If the old one has hung, its response never comes, although its
-    /// connection lasts. A node can't always see that it is [silent](crate::stores::Stores::is_silent): they may share no range.
+    /// connection lasts. A node can't always see that it is [silent](crate::stores::StoreSender::is_silent): they may share no range.
     pub(crate) fn is_deposed(&self, routes: &Routes, key: &[u8]) -> bool {
         let route = routes.lookup(key).filter(|it| it.range.id == self.range);
         let leader = route.and_then(|route| route.leader);

@@ -16,7 +16,7 @@ pub const PLACEMENT_VERSION: u64 = 1;
 /// One call to the leader of a range. Its caller alternates between [`choose`](Self::choose) and
 /// [`on_error`](Self::on_error).
 #[derive(Debug)]
-pub struct ControlCall {
+pub struct ControlPlaneCall {
     range: RangeId,
     is_repeatable: bool,
     deadline_ms: u64,
@@ -27,10 +27,10 @@ pub struct ControlCall {
     told: Option<LeaderHint>,
 }
 
-impl ControlCall {
+impl ControlPlaneCall {
     /// A call that has not been sent. A repeatable one may be carried out twice.
     pub fn new(range: RangeId, is_repeatable: bool, deadline_ms: u64) -> Self {
-        ControlCall {
+        ControlPlaneCall {
             range,
             is_repeatable,
             deadline_ms,
@@ -146,9 +146,9 @@ mod tests {
     fn range_1_is_found_without_a_route_and_only_a_repeatable_call_is_sent_twice() {
         for is_repeatable in [true, false] {
             let (cache, routes) = (SharedRouteCache::new(), Routes::default());
-            let mut call = ControlCall::new(PLACEMENT_RANGE, is_repeatable, 1_000);
+            let mut call = ControlPlaneCall::new(PLACEMENT_RANGE, is_repeatable, 1_000);
             let asked =
-                |call: &mut ControlCall| call.choose(&routes, || stores(&[4])).unwrap().store;
+                |call: &mut ControlPlaneCall| call.choose(&routes, || stores(&[4])).unwrap().store;
             assert_eq!(asked(&mut call), StoreId(4));
             let (range, store) = (PLACEMENT_RANGE, StoreId(5));
             let leader = Some(LeaderHint { store, term: 7 });

@@ -20,18 +20,18 @@
 //!   said that it is [absent](crate::ambiguous_result). Until then nothing is sent behind it.
 //! - Each started call ends in exactly one [`CallOutcome`], at its deadline at the latest. [`Backpressure`] puts that off.
 //!
-//! Sans-IO: time is an argument in milliseconds, effects go through `&dyn Stores`.
+//! Sans-IO: time is an argument in milliseconds, effects go through `&dyn StoreSender`.
 
 mod abandon;
 mod ambiguous_results;
 mod call;
 mod request_stream;
-mod single;
+mod single_call;
 
 pub use call::{CallId, CallOutcome, RangeCall};
 pub use request_stream::IdHasher;
 pub(crate) use request_stream::PROBE_TERM;
-pub use single::{RangeCommand, RangeSelector, SingleCall};
+pub use single_call::{RangeCommand, RangeSelector, SingleCall};
 
 use crate::ambiguous_result::WriteIdBlock;
 use crate::cache::{
@@ -41,12 +41,12 @@ use crate::retry::{
     backoff_ms, Backpressure, FailedAttempt, RetryAction, RetryDestination, RetryPolicy,
     RouterError,
 };
-use crate::stores::Stores;
+use crate::stores::StoreSender;
 use crate::trace::{self, PendingTrace};
 use bytes::Bytes;
 use rangekv_proto::{
     RangeDescriptor, RangeId, ReplySink, Request, RequestBody, RequestError, RequestStreamTag,
-    Response, Route, StoreId, TraceMark, UserTag,
+    Response, Route, StoreId, TraceMark, UserNameHash,
 };
 use request_stream::{target, RequestStream};
 use std::collections::{HashMap, VecDeque};
@@ -129,7 +129,7 @@ impl Dispatcher {
 
     /// The user in the caller's [name](Self::keep_order), if it has one.
     #[inline]
-    pub fn user(&self) -> Option<UserTag> {
+    pub fn user(&self) -> Option<UserNameHash> {
         self.connection
             .map(|name| RequestStreamTag::new(name, false).user())
     }
@@ -242,7 +242,7 @@ impl Dispatcher {
         mut call: RangeCall,
         route: Option<Arc<Route>>,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<Bytes> {
         // No call may overtake a call without a route, whose key may lie in any range.
         let Some(route) = route.filter(|_| self.unrouted.is_empty()) else {
@@ -344,7 +344,7 @@ impl Dispatcher {
         call: RangeCall,
         route: Option<Arc<Route>>,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<CallOutcome> {
         let (id, routed) = (call.id, route.clone());
         let reply = self.start(call, route, now_ms, stores)?;
@@ -356,7 +356,7 @@ impl Dispatcher {
     }
 
     /// Sends what was started since the last flush.
-    pub fn flush(&mut self, stores: &dyn Stores) {
+    pub fn flush(&mut self, stores: &dyn StoreSender) {
         for (store, batch) in &mut self.outbox {
             if !batch.is_empty() {
                 stores.send_batch(*store, batch, &self.sink);
@@ -371,7 +371,7 @@ impl Dispatcher {
         token: u64,
         response: Response,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<CallOutcome> {
         if response == Err(RequestError::AtWork) {
             self.extend(token, now_ms);
@@ -410,7 +410,12 @@ impl Dispatcher {
 
     /// Ends the calls whose deadline has passed, and gives up waiting for tries that are unanswered
     /// for too long, or whose store is silent or [deposed](RequestTarget::is_deposed).
-    pub fn on_timer(&mut self, now_ms: u64, stores: &dyn Stores, outcomes: &mut Vec<CallOutcome>) {
+    pub fn on_timer(
+        &mut self,
+        now_ms: u64,
+        stores: &dyn StoreSender,
+        outcomes: &mut Vec<CallOutcome>,
+    ) {
         if self.expiry_ms <= now_ms {
             self.expiry_ms = u64::MAX;
             self.shared.refresh(&mut self.routes);
@@ -550,7 +555,7 @@ impl Dispatcher {
         mut call: RangeCall,
         error: RequestError,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<CallOutcome> {
         let Some(asked) = call.attempts.last else {
             let error = RouterError::Invalid("answered before it was sent".into());
@@ -659,7 +664,7 @@ impl Dispatcher {
         }
     }
 
-    fn hold_unrouted(&mut self, mut call: RangeCall, now_ms: u64, stores: &dyn Stores) {
+    fn hold_unrouted(&mut self, mut call: RangeCall, now_ms: u64, stores: &dyn StoreSender) {
         stores.want_route(&call.key);
         call.attempts.tries += 1;
         if self.unrouted.is_empty() {

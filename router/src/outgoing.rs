@@ -1,26 +1,28 @@
 //! Collects the requests that a thread has made in one turn, and sends them in one batch per
 //! store.
 
-use crate::stores::{OutgoingCall, Reservation, Stores};
+use crate::stores::{OutgoingCall, Reservation, StoreSender};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::memory::MemoryCheck;
 use rangekv_proto::internal::{Reads, ReadsReply};
-use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId, UserTag};
+use rangekv_proto::{
+    EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId, UserNameHash,
+};
 use std::sync::Arc;
 
-/// [`Stores`] for one thread: keeps its requests until [`flush`](Self::flush).
+/// [`StoreSender`] for one thread: keeps its requests until [`flush`](Self::flush).
 /// Requests of one connection to one store leave in order.
-pub struct BufferedStores {
-    stores: Arc<dyn Stores>,
+pub struct BatchingSender {
+    stores: Arc<dyn StoreSender>,
     // Never contended: only the owning thread sends. A list is enough, as a cluster has few stores.
     calls: Mutex<Vec<(StoreId, Vec<OutgoingCall>)>>,
 }
 
-impl BufferedStores {
+impl BatchingSender {
     /// Nothing is kept yet.
-    pub fn new(stores: Arc<dyn Stores>) -> Self {
-        BufferedStores {
+    pub fn new(stores: Arc<dyn StoreSender>) -> Self {
+        BatchingSender {
             stores,
             calls: Mutex::default(),
         }
@@ -45,7 +47,7 @@ impl BufferedStores {
     }
 }
 
-impl Stores for BufferedStores {
+impl StoreSender for BatchingSender {
     fn local(&self) -> StoreId {
         self.stores.local()
     }
@@ -76,7 +78,7 @@ impl Stores for BufferedStores {
         self.keep(store, batch.drain(..).map(call));
     }
 
-    fn offload(&self, user: UserTag, job: Box<dyn FnOnce() + Send>) {
+    fn offload(&self, user: UserNameHash, job: Box<dyn FnOnce() + Send>) {
         self.stores.offload(user, job);
     }
 

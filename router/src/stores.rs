@@ -5,7 +5,7 @@ use bytes::Bytes;
 use rangekv_model::memory::MemoryCheck;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{
-    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId, UserTag,
+    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId, UserNameHash,
 };
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ pub use rangekv_net::OutgoingCall;
 pub use rangekv_proto::reservation::Reservation;
 
 /// Sends requests towards stores.
-pub trait Stores: Send + Sync {
+pub trait StoreSender: Send + Sync {
     /// This process's own store.
     fn local(&self) -> StoreId;
 
@@ -65,7 +65,7 @@ pub trait Stores: Send + Sync {
     }
 
     /// Does a user's slow work on another thread. An implementation that has no other threads does it at once.
-    fn offload(&self, _user: UserTag, job: Box<dyn FnOnce() + Send>) {
+    fn offload(&self, _user: UserNameHash, job: Box<dyn FnOnce() + Send>) {
         job();
     }
 

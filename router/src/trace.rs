@@ -91,17 +91,17 @@ pub struct PendingTrace {
 
 /// Selects requests, each with the same probability and independently of the others.
 #[derive(Debug)]
-pub struct Sampler {
+pub struct TraceSampler {
     share: f64,
     state: u64,
     /// Requests up to the next one that is selected, that one included.
     left: u64,
 }
 
-impl Sampler {
+impl TraceSampler {
     /// Selects a `share` of all requests, by the random `seed`.
     pub fn new(share: f64, seed: u64) -> Self {
-        let mut sampler = Sampler {
+        let mut sampler = TraceSampler {
             share,
             state: seed,
             left: u64::MAX,
@@ -163,18 +163,18 @@ mod tests {
             (0.1, 9_000, 11_000),
             (0.001, 50, 150),
         ] {
-            let mut sampler = Sampler::new(share, 42);
+            let mut sampler = TraceSampler::new(share, 42);
             let drawn = (0..100_000).filter(|_| sampler.mark().is_some()).count();
             assert!((least..=most).contains(&drawn), "{share}: {drawn}");
         }
-        let mut off = Sampler::new(0.0, 0);
+        let mut off = TraceSampler::new(0.0, 0);
         assert!((0..1000).all(|_| !off.mark().is_some()));
     }
 
     #[test]
     fn first_requests_are_drawn_as_often_as_others() {
         let first =
-            (0..10_000u64).filter(|seed| Sampler::new(0.1, mix(*seed + 1)).mark().is_some());
+            (0..10_000u64).filter(|seed| TraceSampler::new(0.1, mix(*seed + 1)).mark().is_some());
         assert!((800..1200).contains(&first.count()));
     }
 

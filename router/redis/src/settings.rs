@@ -1,4 +1,4 @@
-//! `CONFIG SET` changes the settings of [`SettingScope::Redis`], which Redis calls parameters. They hold for all nodes, and take the place of `redis.conf`.
+//! `CONFIG SET` changes the settings of [`SettingArea::Redis`], which Redis calls parameters. They hold for all nodes, and take the place of `redis.conf`.
 //!
 //! Each parameter that was set is a record beside those of the [users], and is replicated as they are. So one
 //! `CONFIG SET` changes all its parameters and `requirepass` in one write. A parameter without a record has its default.

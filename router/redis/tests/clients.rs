@@ -6,7 +6,7 @@ use bytes::Bytes;
 use common::{Fake, Faults, World};
 use parking_lot::Mutex;
 use rangekv_proto::{ReplySink, StoreId};
-use rangekv_router_redis::session::{Config, NodeRequest, NodeServices};
+use rangekv_router_redis::session::{Config, LocalNodeTask, NodeServices};
 use std::sync::Arc;
 
 fn text(reply: &Bytes) -> String {
@@ -409,8 +409,8 @@ impl NodeServices for WaitingNode {
         0
     }
     fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
-    fn run(&self, node_request: NodeRequest, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
-        if let NodeRequest::Wait { waiter, .. } = node_request {
+    fn run(&self, node_request: LocalNodeTask, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+        if let LocalNodeTask::Wait { waiter, .. } = node_request {
             *self.1.lock() = waiter;
         }
         *self.0.lock() = Some(token);

@@ -4,12 +4,12 @@ use crate::common;
 
 use bytes::Bytes;
 use common::{Faults, World};
-use rangekv_model::eval::{Context, Evaluator, Txn, LOCK_KEYS};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, LOCK_KEYS};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router_redis::pubsub::events::EventForwarder;
 use rangekv_router_redis::pubsub::{PubSubHub, PubSubRequest};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ struct Link {
     is_cut: AtomicBool,
 }
 
-impl Stores for Link {
+impl StoreSender for Link {
     fn local(&self) -> StoreId {
         self.me
     }
@@ -125,7 +125,7 @@ impl Node {
             .subscriptions();
         let subscriptions = subscriptions.load(Ordering::Relaxed);
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1,
             uncertainty_ms: 0,
             latest_ms: 1,
@@ -137,7 +137,7 @@ impl Node {
         };
         let records = BTreeMap::new();
         let mut txn = Txn::new(&records).with_subscriptions(subscriptions & !LOCK_KEYS);
-        let command = encode_command(Protocol::Resp2, Database::new(0), &args);
+        let command = encode_command(RespVersion::Resp2, Database::new(0), &args);
         RedisModel.evaluate(&context, &command, &mut txn);
         let notes = txn.take_notes();
         if !notes.is_empty() {

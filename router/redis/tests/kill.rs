@@ -9,8 +9,8 @@ use crate::common;
 
 use bytes::Bytes;
 use common::{Faults, World};
-use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, Visitor};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::{slot_start, Database};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
@@ -31,7 +31,7 @@ impl<F: Fn()> View for Calls<F> {
 
 /// The reply of a script that may take so many steps. `on_read` is called when it reads.
 fn eval(script: &'static str, steps: u64, on_read: impl Fn()) -> String {
-    let context = Context {
+    let context = EvalContext {
         now_ms: 1,
         uncertainty_ms: 0,
         latest_ms: 1,
@@ -42,7 +42,7 @@ fn eval(script: &'static str, steps: u64, on_read: impl Fn()) -> String {
         cache: None,
     };
     let command = encode_command(
-        Protocol::Resp2,
+        RespVersion::Resp2,
         Database::new(0),
         &["EVAL", script, "0"].map(Bytes::from),
     );

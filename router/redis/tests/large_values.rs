@@ -6,7 +6,7 @@ use crate::common;
 use bytes::{Bytes, BytesMut};
 use common::{Faults, Rng, World};
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::layout::text::CHUNK_BYTES;
+use rangekv_model_redis::layout::strings::CHUNK_BYTES;
 use rangekv_router_redis::resp::{Parser, RequestLimits};
 use rangekv_router_redis::session::Config;
 use std::collections::{BTreeMap, VecDeque};

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use rangekv_net::poll::ports::PolledSockets;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedRouteCache;
-use rangekv_router::stores::Stores;
-use rangekv_router_redis::pubsub::{HubMetrics, OutboxLimit, PubSubHub};
+use rangekv_router::stores::StoreSender;
+use rangekv_router_redis::pubsub::{OutboxLimit, PubSubHub, PubSubMetrics};
 use rangekv_router_redis::reply;
 use rangekv_router_redis::server::ThreadResources;
 use rangekv_router_redis::session::Config;
@@ -29,7 +29,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 /// The frontend has two threads.
-fn places(stores: &Arc<dyn Stores>) -> Vec<ThreadResources> {
+fn places(stores: &Arc<dyn StoreSender>) -> Vec<ThreadResources> {
     (0..2)
         .map(|_| ThreadResources {
             stores: stores.clone(),
@@ -47,7 +47,7 @@ struct Other {
     silent: bool,
 }
 
-impl Stores for Other {
+impl StoreSender for Other {
     fn local(&self) -> StoreId {
         StoreId(1)
     }
@@ -100,7 +100,7 @@ async fn start(config: Config, silent: bool) -> Node {
         hub: Mutex::default(),
         silent,
     });
-    let stores: Arc<dyn Stores> = other.clone();
+    let stores: Arc<dyn StoreSender> = other.clone();
     let run = rangekv_router_redis::server::run(
         listener,
         Arc::new(frontend),
@@ -626,7 +626,7 @@ async fn who_does_not_read_is_cut_off_and_others_go_on() {
     assert!(slow.is_ended().await);
     publisher.expect(&["PUBLISH c last"], ":1 ").await;
     good.until("last\r\n").await;
-    let HubMetrics {
+    let PubSubMetrics {
         delivered,
         dropped,
         cut_off,

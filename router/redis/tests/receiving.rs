@@ -7,7 +7,7 @@ use common::{Closed, Faults, World};
 use parking_lot::Mutex;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_proto::*;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router_redis::pubsub::{PubSubHub, PubSubRequest};
 use rangekv_router_redis::resp::RequestLimits;
 use rangekv_router_redis::session::{Config, Session};
@@ -31,7 +31,7 @@ struct Ways {
     is_cut: AtomicBool,
 }
 
-impl Stores for Ways {
+impl StoreSender for Ways {
     fn local(&self) -> StoreId {
         self.ranges.local()
     }

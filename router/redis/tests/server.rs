@@ -5,12 +5,12 @@ use crate::common;
 use bytes::Bytes;
 use common::{apply, one_range, Map, TestNode};
 use parking_lot::Mutex;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_model_redis::RedisModel;
 use rangekv_net::poll::ports::PolledSockets;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedRouteCache;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router_redis::server::ThreadResources;
 use rangekv_router_redis::session::{Config, NodeServices, RedisFrontend};
 use rangekv_router_redis::users::{MetadataByName, PasswordHash, Users};
@@ -25,7 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
 /// The frontend has two threads.
-fn places(stores: &Arc<dyn Stores>) -> Vec<ThreadResources> {
+fn places(stores: &Arc<dyn StoreSender>) -> Vec<ThreadResources> {
     (0..2)
         .map(|_| ThreadResources {
             stores: stores.clone(),
@@ -44,7 +44,7 @@ struct OneRange {
 
 fn evaluate(data: &Mutex<Map>, command: &Bytes) -> Bytes {
     let mut data = data.lock();
-    let context = Context {
+    let context = EvalContext {
         now_ms: 1_700_000_000_000,
         uncertainty_ms: 0,
         latest_ms: 1_700_000_000_000,
@@ -79,7 +79,7 @@ impl OneRange {
     }
 }
 
-impl Stores for OneRange {
+impl StoreSender for OneRange {
     fn local(&self) -> StoreId {
         StoreId(1)
     }
@@ -125,7 +125,7 @@ async fn start_on(node: Arc<dyn NodeServices>, config: Config) -> Server {
 }
 
 async fn start_over(
-    stores: Arc<dyn Stores>,
+    stores: Arc<dyn StoreSender>,
     node: Arc<dyn NodeServices>,
     config: Config,
 ) -> Server {

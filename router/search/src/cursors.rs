@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::acl::AclRights;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_search::args::Result;
 use rangekv_model_search::plan::CursorOptions;
 use rangekv_model_search::replies;
-use rangekv_model_search::Row;
+use rangekv_model_search::ResultRow;
 use rangekv_proto::reservation::Reservation;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,10 +26,10 @@ struct Cursor {
     /// Its index's database and name.
     index: (u8, Bytes),
     /// Only a user with the same rights may read it.
-    rights: Option<Rights>,
+    rights: Option<AclRights>,
     paging: CursorOptions,
     total: usize,
-    rows: VecDeque<Row>,
+    rows: VecDeque<ResultRow>,
     used_ms: u64,
     _memory: Reservation,
 }
@@ -61,7 +61,7 @@ impl Cursors {
         &self,
         command: &SearchInvocation,
         (index, paging): (&[u8], CursorOptions),
-        (total, rows, memory): (usize, Vec<Row>, Reservation),
+        (total, rows, memory): (usize, Vec<ResultRow>, Reservation),
         now_ms: u64,
     ) -> Result<Bytes> {
         let mut open = self.0.lock();

@@ -1,6 +1,6 @@
 //! `FT.EXPLAIN` and `FT.TAGVALS`.
 
-use crate::ranges::ask_all;
+use crate::fan_out::ask_all;
 use crate::{reserve, Result, RunningSearch, SearchNode};
 use bytes::Bytes;
 use prost::Message;

@@ -3,19 +3,20 @@
 //! A search takes one round trip, to all ranges and to the index's definition at once. The first one in a while reads the
 //! definition beforehand. Scores of words take one more, unless their statistics are known.
 
-mod catalogs;
-mod changes;
+mod catalog_sync;
 mod cursors;
 mod definitions;
+mod fan_out;
+mod index_changes;
 mod inspect;
-mod ranges;
 mod rights;
 mod statistics;
-mod work;
+mod work_limits;
 
 use bytes::Bytes;
 use cursors::Cursors;
 use definitions::DefinitionCache;
+use fan_out::{ask, ask_all, ask_stores};
 use futures::future::{try_join, OptionFuture};
 use futures::FutureExt;
 use prost::Message;
@@ -25,24 +26,23 @@ use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_redis::table::action::SearchCommand;
-use rangekv_model_search::args::{quoted, upper, Args};
+use rangekv_model_search::args::{quoted, upper, ArgParser};
 use rangekv_model_search::guard::TIME_MAX_MS;
 use rangekv_model_search::plan::{
     Aggregation, CursorOptions, HitListOptions, QueryOutput, QueryPlan,
 };
 use rangekv_model_search::schema::DocumentAccess;
 use rangekv_model_search::wire::{Entry, Hit, RangeTask, Request, Response, Statistics};
-use rangekv_model_search::{replies, FirstHits, Pipeline, Row};
+use rangekv_model_search::{replies, AggregatePipeline, ResultRow, TopHitsMerger};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{RangeId, StoreId};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::retry::RouterError;
-use ranges::{ask, ask_all, ask_stores};
-use statistics::{is_close, CacheKeys, StatisticsCache};
+use statistics::{is_close, TermStatsCache, TermStatsKeys};
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-pub use catalogs::follow_catalogs;
+pub use catalog_sync::follow_catalogs;
 
 const NO_MEMORY: &str = "OOM this node has too little memory for the search";
 
@@ -95,7 +95,7 @@ type Result<T, E = SearchError> = std::result::Result<T, E>;
 pub struct SearchCoordinator {
     cursors: Cursors,
     definitions: DefinitionCache,
-    statistics: StatisticsCache,
+    statistics: TermStatsCache,
 }
 
 impl SearchCoordinator {
@@ -104,7 +104,7 @@ impl SearchCoordinator {
         SearchCoordinator {
             cursors: Cursors::new(seed),
             definitions: DefinitionCache::default(),
-            statistics: StatisticsCache::default(),
+            statistics: TermStatsCache::default(),
         }
     }
 
@@ -150,7 +150,7 @@ fn reserve(reservation: &Reservation, bytes: usize) -> Result<(), String> {
 enum QueryResult {
     Reply(Bytes),
     /// For a cursor: the total, the rows, and their memory.
-    Rows(CursorOptions, (usize, Vec<Row>, Reservation)),
+    Rows(CursorOptions, (usize, Vec<ResultRow>, Reservation)),
 }
 
 struct RunningSearch<'a, C> {
@@ -240,7 +240,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         let SearchInvocation { args, db, .. } = self.command;
         let (plan, keys) = self.attempt(|| {
             let plan = QueryPlan::for_coordinator(args, definition)?;
-            let keys = || CacheKeys::new(db.number, definition, &plan);
+            let keys = || TermStatsKeys::new(db.number, definition, &plan);
             let keys = plan.needs_statistics().then(keys);
             Ok((plan, keys))
         })?;
@@ -253,7 +253,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         &self,
         plan: &QueryPlan,
         definition: &[Bytes],
-        keys: Option<CacheKeys>,
+        keys: Option<TermStatsKeys>,
     ) -> Result<QueryResult> {
         let (args, cache) = (&self.command.args, &self.coordinator.statistics);
         let memory = self.cluster.reservation();
@@ -292,7 +292,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         request: Request,
         memory: &Reservation,
     ) -> Result<Response> {
-        let mut top = FirstHits::new(plan);
+        let mut top = TopHitsMerger::new(plan);
         let (count, mut total, mut statistics) = (top.wanted(), 0, Some(Statistics::default()));
         let take = |response: Response| {
             total += response.total;
@@ -330,7 +330,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         request: Request,
         memory: Reservation,
     ) -> Result<QueryResult> {
-        let finish = |mut pipeline: Pipeline<'_>, hits: &[Hit], skipped: usize| {
+        let finish = |mut pipeline: AggregatePipeline<'_>, hits: &[Hit], skipped: usize| {
             hits.iter().try_for_each(|hit| pipeline.push(hit))?;
             pipeline.skip(skipped);
             let (total, rows, bytes) = pipeline.finish()?;
@@ -343,7 +343,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
             })
         };
         let at_once = |hits: &[Hit], skipped: usize| {
-            self.attempt(|| finish(Pipeline::new(aggregation), hits, skipped))
+            self.attempt(|| finish(AggregatePipeline::new(aggregation), hits, skipped))
         };
         if plan.is_knn() {
             return at_once(&self.first_hits(plan, request, &memory).await?.hits, 0);
@@ -369,8 +369,8 @@ impl<C: SearchNode> RunningSearch<'_, C> {
             }
             bytes = 0;
             self.compute(|| {
-                let pipeline: &mut Pipeline<'_> =
-                    begun.get_or_insert_with(|| Pipeline::new(aggregation));
+                let pipeline: &mut AggregatePipeline<'_> =
+                    begun.get_or_insert_with(|| AggregatePipeline::new(aggregation));
                 waiting.drain(..).try_for_each(|hit| pipeline.push(&hit))?;
                 reserve(&memory, pipeline.bytes)
             })
@@ -386,7 +386,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     fn cursor(&self) -> Result<Bytes> {
         let (args, now_ms) = (&self.command.args, self.cluster.now_ms());
         self.compute(|| {
-            let mut rest = Args(&args[3..]);
+            let mut rest = ArgParser(&args[3..]);
             let id = rest.number("the cursor")?;
             let count = rest.take("COUNT").then(|| rest.number("COUNT"));
             let (count, cursors) = (count.transpose()?, &self.coordinator.cursors);

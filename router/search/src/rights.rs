@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_model_search::no_index;
 use rangekv_model_search::replies::CursorCounts;
-use rangekv_model_search::schema::{authorize, DocumentAccess, Options};
+use rangekv_model_search::schema::{authorize, DocumentAccess, FtCreateOptions};
 use rangekv_model_search::wire::Entry;
 
 impl<C: SearchNode> RunningSearch<'_, C> {
@@ -35,7 +35,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
             let restricted = self.command.rights.as_ref().filter(|it| !it.read_all());
             let mut names = Vec::new();
             for entry in &entries {
-                let options = Options::parse(&entry.definition)?;
+                let options = FtCreateOptions::parse(&entry.definition)?;
                 if restricted.is_none_or(|it| options.allow(it, DocumentAccess::Read)) {
                     names.push(&entry.name);
                 }

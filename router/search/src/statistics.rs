@@ -17,14 +17,14 @@ const ENTRIES_MAX: usize = 1 << 16;
 const TOLERANCE: u64 = 1_000;
 
 /// The cache's keys for one query: of its index's documents, of their length, and of each term.
-pub(crate) struct CacheKeys(Vec<u64>);
+pub(crate) struct TermStatsKeys(Vec<u64>);
 
-impl CacheKeys {
-    pub fn new(db: u8, definition: &[Bytes], plan: &QueryPlan) -> CacheKeys {
+impl TermStatsKeys {
+    pub fn new(db: u8, definition: &[Bytes], plan: &QueryPlan) -> TermStatsKeys {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let index = hasher.hash_one((db, definition));
         let terms = plan.terms().map(|term| hasher.hash_one((index, term)));
-        CacheKeys([index, !index].into_iter().chain(terms).collect())
+        TermStatsKeys([index, !index].into_iter().chain(terms).collect())
     }
 
     /// A query with more terms would hold the lock for long, and displace the others.
@@ -34,11 +34,11 @@ impl CacheKeys {
 }
 
 #[derive(Default)]
-pub(crate) struct StatisticsCache(Mutex<BTreeMap<u64, f64>>);
+pub(crate) struct TermStatsCache(Mutex<BTreeMap<u64, f64>>);
 
-impl StatisticsCache {
+impl TermStatsCache {
     /// `None` unless it has all terms.
-    pub fn get(&self, keys: &CacheKeys) -> Option<Statistics> {
+    pub fn get(&self, keys: &TermStatsKeys) -> Option<Statistics> {
         let entries = keys.are_few().then(|| self.0.lock())?;
         let mut values = keys.0.iter().map(|key| entries.get(key).copied());
         let mut guess = Statistics::default();
@@ -48,7 +48,7 @@ impl StatisticsCache {
         Some(guess)
     }
 
-    pub fn set(&self, keys: &CacheKeys, counted: &Statistics) {
+    pub fn set(&self, keys: &TermStatsKeys, counted: &Statistics) {
         let Some(mut entries) = keys.are_few().then(|| self.0.lock()) else {
             return;
         };

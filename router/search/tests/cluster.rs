@@ -2,18 +2,18 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, Visitor, SEED_STEP};
 use rangekv_model::journal::{
-    lock_key_bytes, Bounds, Journal, JournalChanges, JournalFilter, Journals,
+    lock_key_bytes, Bounds, JournalChanges, JournalFilter, JournalSource, WrittenKeysJournal,
 };
-use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::acl::AclRights;
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::{self, ClosedDatabases, Database};
 use rangekv_model_redis::search::SearchInvocation;
-use rangekv_model_redis::table::action::{NodeCommand, RouterAction};
+use rangekv_model_redis::table::action::{CrossNodeCommand, RouterAction};
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::RedisModel;
-use rangekv_model_search::{Indexes, SearchModel};
+use rangekv_model_search::{SearchModel, StoreIndexes};
 use rangekv_proto::reservation::{MemoryPool, Reservation};
 use rangekv_proto::{ClusterVersion, EvaluatorId};
 use rangekv_proto::{RangeId, StoreId};
@@ -52,7 +52,7 @@ pub struct StoreState {
 #[derive(Clone, Default)]
 pub struct Store(pub Arc<Mutex<StoreState>>);
 
-impl Journals for Store {
+impl JournalSource for Store {
     fn replicas(&self) -> Vec<Bounds> {
         let cuts = self.0.lock().cuts.clone();
         let bounds = Vec::from_iter(
@@ -74,7 +74,11 @@ impl Journals for Store {
         self.0.lock().without_lease != Some(range)
     }
 
-    fn open(&self, (start, end): &Bounds, filter: JournalFilter) -> Option<Box<dyn Journal>> {
+    fn open(
+        &self,
+        (start, end): &Bounds,
+        filter: JournalFilter,
+    ) -> Option<Box<dyn WrittenKeysJournal>> {
         let span = start.clone()..end.clone();
         let written = Arc::new(Written(
             Box::new(move |key| filter(key).filter(|_| span.start <= key && key < span.end)),
@@ -87,7 +91,7 @@ impl Journals for Store {
 
 struct Open(Store, Arc<Written>);
 
-impl Journal for Open {
+impl WrittenKeysJournal for Open {
     fn backlog(&self) -> Option<usize> {
         Some(self.1 .1.lock().keys().map(|it| lock_key_bytes(it)).sum())
     }
@@ -162,8 +166,8 @@ pub struct Cluster {
     pub model: SearchModel,
     pub coordinator: SearchCoordinator,
     pub db: Database,
-    pub protocol: Protocol,
-    pub rights: Option<Rights>,
+    pub protocol: RespVersion,
+    pub rights: Option<AclRights>,
     pub reply_bytes_max: usize,
     /// What one piece of the coordinator's work may make.
     pub work_bytes_max: u64,
@@ -224,7 +228,11 @@ impl Cluster {
             now_ms: 1_000_000,
             ..StoreState::default()
         };
-        let indexes = Arc::new(Indexes::new(Box::new(store.clone()), None, memory_bytes));
+        let indexes = Arc::new(StoreIndexes::new(
+            Box::new(store.clone()),
+            None,
+            memory_bytes,
+        ));
         let model = SearchModel {
             indexes,
             closed: Box::new(ClosedDatabases::default),
@@ -234,7 +242,7 @@ impl Cluster {
             model,
             coordinator: SearchCoordinator::new(0),
             db: Database::new(0),
-            protocol: Protocol::Resp2,
+            protocol: RespVersion::Resp2,
             rights: None,
             reply_bytes_max: usize::MAX,
             work_bytes_max: u64::MAX,
@@ -249,7 +257,7 @@ impl Cluster {
 
     pub fn run_args(&self, args: Vec<Bytes>) -> String {
         let reply = match spec::lookup(&args[0]).map(|spec| spec.action) {
-            Some(RouterAction::Node(NodeCommand::Search(name))) => {
+            Some(RouterAction::Node(CrossNodeCommand::Search(name))) => {
                 let command = SearchInvocation {
                     name,
                     args,
@@ -281,7 +289,7 @@ impl Cluster {
         };
         let mut txn = Txn::new(&*records);
         let reply = model.evaluate(
-            &Context {
+            &EvalContext {
                 now_ms,
                 uncertainty_ms: 0,
                 latest_ms: now_ms,

@@ -1,7 +1,7 @@
 //! Commands with their replies. A reply that ends with `…` is a beginning.
 
 use crate::cluster::Cluster;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::RangeId;
 use rangekv_router_search::SearchCoordinator;
@@ -287,7 +287,7 @@ fn json_documents_in_both_protocols() {
         FT.SEARCH i `*=>[KNN 1 @v $q]` PARAMS 2 q abc → -Error parsing vector similarity query: query vector blob size (3) does not match index's expected size (2), in '$q'
     "#,
     );
-    cluster.protocol = Protocol::Resp3;
+    cluster.protocol = RespVersion::Resp3;
     check(
         &cluster,
         r"
@@ -337,7 +337,7 @@ fn an_aggregation_has_many_pages_and_keeps_within_its_memory() {
 
 #[test]
 fn tags_and_queries_are_shown() {
-    for protocol in [Protocol::Resp2, Protocol::Resp3] {
+    for protocol in [RespVersion::Resp2, RespVersion::Resp3] {
         let mut cluster = Cluster::new(1 << 30);
         cluster.protocol = protocol;
         check(

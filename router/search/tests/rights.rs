@@ -3,12 +3,12 @@
 use crate::cluster::{words, Cluster};
 use crate::commands::check;
 use futures::FutureExt;
-use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::acl::AclRights;
 use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_redis::table::action::SearchCommand;
 
-fn user(rules: &str) -> Option<Rights> {
-    let mut rights = Rights::default();
+fn user(rules: &str) -> Option<AclRights> {
+    let mut rights = AclRights::default();
     for rule in words(rules) {
         rights.apply(&rule).unwrap();
     }

@@ -1,7 +1,7 @@
 //! Answers depend neither on how documents are spread over segments and ranges, nor on where the segments lie.
 
 use crate::cluster::Cluster;
-use rangekv_model_search::Indexes;
+use rangekv_model_search::StoreIndexes;
 use std::sync::Arc;
 
 const QUERIES: [&str; 7] = [
@@ -57,7 +57,7 @@ fn an_index_beyond_its_memory_lies_in_files_while_the_disk_has_space() {
     let expected = answers(&Cluster::new(usize::MAX / 2), 500);
     for has_space in [true, false] {
         let (mut cluster, directory) = (Cluster::new(0), tempfile::tempdir().unwrap());
-        let indexes = Arc::new(Indexes::new(
+        let indexes = Arc::new(StoreIndexes::new(
             Box::new(cluster.store.clone()),
             Some(directory.path().into()),
             MEMORY_BYTES,

@@ -1,7 +1,7 @@
 //! The life of shards: they are there before the first query, and read no record without need.
 
 use crate::cluster::Cluster;
-use rangekv_model_search::Indexes;
+use rangekv_model_search::StoreIndexes;
 use rangekv_router_search::follow_catalogs;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ fn filled() -> Cluster {
 }
 
 /// The store forgets all, and hears only that the database has indexes.
-fn restart(cluster: &mut Cluster, memory_bytes: usize) -> Arc<Indexes> {
+fn restart(cluster: &mut Cluster, memory_bytes: usize) -> Arc<StoreIndexes> {
     let journals = Box::new(cluster.store.clone());
-    let indexes = Arc::new(Indexes::new(journals, None, memory_bytes));
+    let indexes = Arc::new(StoreIndexes::new(journals, None, memory_bytes));
     cluster.model.indexes = indexes.clone();
     futures::executor::block_on(follow_catalogs(&indexes, &*cluster, &[cluster.db]));
     indexes.tick();

@@ -6,7 +6,7 @@
 use super::{CallOutcome, Dispatcher, RangeCall};
 use crate::cache::RequestTarget;
 use crate::retry::RouterError;
-use crate::stores::Stores;
+use crate::stores::StoreSender;
 use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, RequestBody, RequestStreamTag};
 use std::collections::BTreeSet;
@@ -18,19 +18,19 @@ const SLOW_TIMES: u8 = 3;
 
 impl Dispatcher {
     /// Ends the calls of all request streams that have nothing but reads.
-    pub fn abandon_reads(&mut self, stores: &dyn Stores) -> Vec<CallOutcome> {
+    pub fn abandon_reads(&mut self, stores: &dyn StoreSender) -> Vec<CallOutcome> {
         self.abandon(|_| true, stores)
     }
 
     /// As [`abandon_reads`](Self::abandon_reads), for request streams whose leader has said several times that it is still at work.
-    pub fn abandon_slow_reads(&mut self, stores: &dyn Stores) -> Vec<CallOutcome> {
+    pub fn abandon_slow_reads(&mut self, stores: &dyn StoreSender) -> Vec<CallOutcome> {
         self.abandon(|call| call.attempts.times_at_work >= SLOW_TIMES, stores)
     }
 
     fn abandon(
         &mut self,
         is_meant: fn(&RangeCall) -> bool,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Vec<CallOutcome> {
         let Some(name) = self.connection.filter(|_| !self.in_flight.is_empty()) else {
             return Vec::new();

@@ -6,7 +6,7 @@
 use super::call::{CallOutcome, RangeCall};
 use super::request_stream::PROBE_TERM;
 use super::Dispatcher;
-use crate::ambiguous_result::{AmbiguousResult, WriteFinding, WriteIdAllocator, WriteIdBlock};
+use crate::ambiguous_result::{AmbiguousWrite, WriteIdAllocator, WriteIdBlock, WriteResolution};
 use crate::bugs::{self, Bug};
 use crate::retry::RouterError;
 use rangekv_proto::{RequestError, Response};
@@ -45,7 +45,7 @@ impl Dispatcher {
             return Some((call, error));
         };
         let ambiguous_result =
-            AmbiguousResult::new(names.all(), id, sent, sent_ms, &stream.route, why);
+            AmbiguousWrite::new(names.all(), id, sent, sent_ms, &stream.route, why);
         call.attempts.ambiguous_result = Some(Box::new(ambiguous_result));
         if !stream.is_recovering() {
             self.recovering += 1;
@@ -95,16 +95,16 @@ impl Dispatcher {
         };
         self.shared.refresh(&mut self.routes);
         match ambiguous_result.hear(answer, routes_changed, now_ms) {
-            WriteFinding::Ended(result) => self.end_ambiguous_result(call, result),
-            WriteFinding::AskAt(at_ms) if at_ms <= now_ms => {
+            WriteResolution::Ended(result) => self.end_ambiguous_result(call, result),
+            WriteResolution::AskAt(at_ms) if at_ms <= now_ms => {
                 self.ask(call, now_ms);
                 None
             }
-            WriteFinding::AskAt(at_ms) => {
+            WriteResolution::AskAt(at_ms) => {
                 self.keep(call, at_ms);
                 None
             }
-            WriteFinding::Absent => {
+            WriteResolution::Absent => {
                 self.forget_ambiguous_result(&mut call);
                 // The replicas have just been asked, so what is known of the leader is good.
                 call.attempts.another = false;

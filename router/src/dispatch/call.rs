@@ -1,6 +1,6 @@
 //! A call, its history, and how it ended.
 
-use crate::ambiguous_result::AmbiguousResult;
+use crate::ambiguous_result::AmbiguousWrite;
 use crate::cache::{RequestTarget, Routes};
 use crate::retry::{Backpressure, RouterError};
 use bytes::Bytes;
@@ -65,7 +65,7 @@ pub(super) struct CallAttempts {
     /// The name of the write in its last send, and when that was.
     pub named: Option<(WriteId, u64)>,
     /// Set while the outcome of the write is being found out.
-    pub ambiguous_result: Option<Box<AmbiguousResult>>,
+    pub ambiguous_result: Option<Box<AmbiguousWrite>>,
 }
 
 impl RangeCall {
@@ -116,7 +116,7 @@ impl RangeCall {
     }
 
     /// The search for the outcome of this write. Panics unless there is one.
-    pub(super) fn ambiguous(&mut self) -> &mut AmbiguousResult {
+    pub(super) fn ambiguous(&mut self) -> &mut AmbiguousWrite {
         let ambiguous = self.attempts.ambiguous_result.as_mut();
         ambiguous.expect("its outcome is unknown")
     }

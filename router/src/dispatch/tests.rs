@@ -12,7 +12,7 @@ impl ReplySink for Silent {
     fn at_work(&self, _: u64) {}
 }
 
-impl Stores for Silent {
+impl StoreSender for Silent {
     fn local(&self) -> StoreId {
         StoreId(1)
     }
@@ -135,7 +135,7 @@ fn neither_a_write_nor_a_read_that_waits_briefly_is_abandoned_as_slow() {
 /// As [`Silent`], and says so.
 struct Stuck;
 
-impl Stores for Stuck {
+impl StoreSender for Stuck {
     fn local(&self) -> StoreId {
         StoreId(1)
     }
@@ -195,7 +195,7 @@ fn a_release_is_repeated_until_a_broken_link_is_back() {
         Arc::new(Silent),
     );
     let (store, lock_resolver) = (StoreId(2), &all.lock_resolver);
-    let id = rangekv_proto::AttemptId {
+    let id = rangekv_proto::TxnAttemptId {
         store,
         boot: 1,
         number: 1,

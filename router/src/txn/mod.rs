@@ -1,6 +1,6 @@
 //! Transactions across ranges: the coordinator of a two-phase commit, as `docs/design/transactions.md` describes it.
 //!
-//! In reading order: [`way`] chooses how a request is carried out, [`work`] is what a transaction does,
+//! In reading order: [`path_choice`] chooses how a request is carried out, [`work`] is what a transaction does,
 //! [`run`] tries it until it has an answer, [`lock_resolver`] makes its
 //! outcome known to all ranges afterwards, also when the connection is gone. Each frontend brings its own work.
 //! Both frontends of a process share one [`SharedTxnState`].
@@ -17,23 +17,23 @@
 //! - All participants have agreed, or one of them has refused for good, before anybody is told about the outcome
 //!   (committed-means-all, abort-after-refusal).
 //!
-//! Sans-IO like everything here: time is an argument in milliseconds, and effects go through `&dyn Stores`.
+//! Sans-IO like everything here: time is an argument in milliseconds, and effects go through `&dyn StoreSender`.
 
 pub mod batch;
 pub mod expiring_set;
 pub mod group_commit;
 pub mod lock_resolver;
+pub mod path_choice;
 pub mod run;
 pub mod sequencer;
 pub mod sequencer_hints;
 pub mod snapshot_read;
-pub mod way;
 pub mod wire;
 pub mod work;
 
 pub use lock_resolver::is_for_lock_resolver;
-pub use run::{TxnFailure, TxnRun};
-pub use wire::AttemptId;
+pub use run::{TxnCoordinator, TxnFailure};
+pub use wire::TxnAttemptId;
 
 use crate::ambiguous_result::WriteIdAllocator;
 use crate::cache::SharedRouteCache;
@@ -79,12 +79,12 @@ pub struct SharedTxnState {
     /// Ends the transactions that have an outcome.
     pub lock_resolver: LockResolver,
     /// Counters.
-    pub metrics: Metrics,
+    pub metrics: TxnMetrics,
 }
 
 /// Counters of a process's transactions across ranges. They only grow.
 #[derive(Debug, Default)]
-pub struct Metrics {
+pub struct TxnMetrics {
     /// Transactions that took effect.
     pub committed: AtomicU64,
     /// Transactions that had no effect because of a condition, such as a `WATCH`ed key that has changed.
@@ -148,7 +148,7 @@ impl SharedTxnState {
             forwarded: Mutex::default(),
             join_group: OnceLock::new(),
             stamps: Default::default(),
-            metrics: Metrics::default(),
+            metrics: TxnMetrics::default(),
         }
     }
 
@@ -165,9 +165,9 @@ impl SharedTxnState {
     }
 
     /// An id that was never used.
-    pub fn next_id(&self) -> AttemptId {
+    pub fn next_id(&self) -> TxnAttemptId {
         let (store, boot) = self.process;
-        AttemptId {
+        TxnAttemptId {
             store,
             boot,
             number: 1 + self.started.fetch_add(1, Ordering::Relaxed),

@@ -13,12 +13,12 @@
 //!
 //! This file has the course of a try, [`participants`] what it sends to each range, [`failures`] what follows when it fails,
 //! [`voting`] how it is decided, [`speculative_runs`] what a batch sends, [`forwarding`] how it is left to a sequencer,
-//! [`offload`] what another thread computes for it, [`nodes`] what it asks other nodes, and [`reply_memory`] the memory that it needs.
+//! [`offload`] what another thread computes for it, [`node_queries`] what it asks other nodes, and [`reply_memory`] the memory that it needs.
 
 mod attempt;
 mod failures;
 mod forwarding;
-mod nodes;
+mod node_queries;
 mod offload;
 mod participants;
 mod reply_memory;
@@ -29,26 +29,26 @@ mod voting;
 
 use self::attempt::{ParticipantState, TxnAttempt};
 use self::forwarding::ForwardingGuard;
-use self::offload::{OffloadResult, WorkSlot};
+use self::offload::{OffloadResult, TxnWorkSlot};
 use self::reply_memory::ReplyMemory;
 use self::retries::RetryBudget;
 use self::round::RequestRound;
-use self::voting::VoteTimes;
+use self::voting::VoteDeadline;
 use super::batch::TxnBatch;
 use super::lock_resolver::LOCK_RESOLVER_TOKENS;
-use super::way::{AttemptCase, TxnFacts, TxnWay};
-use super::wire::{self, Answer, AttemptId};
-use super::work::{lock_keys_of, TxnNextStep, TxnProfile, TxnWork, Vote};
+use super::path_choice::{AttemptStrategy, TxnPath, TxnPathInputs};
+use super::wire::{self, Answer, TxnAttemptId};
+use super::work::{lock_keys_of, TxnNextStep, TxnProperties, TxnWork, Vote};
 use super::{count, SharedTxnState};
 use crate::cache::{RequestTarget, RouteSnapshot};
 use crate::retry::RouterError;
-use crate::stores::{Reservation, Stores};
+use crate::stores::{Reservation, StoreSender};
 use crate::trace;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Prepare, Reserve, Step};
 use rangekv_proto::internal::SequencerHint;
 use rangekv_proto::{
-    ReplySink, RequestBody, RequestError, Response, Route, StoreId, TraceMark, UserTag,
+    ReplySink, RequestBody, RequestError, Response, Route, StoreId, TraceMark, UserNameHash,
 };
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,17 +96,17 @@ pub struct TxnIo<'a> {
     /// Milliseconds of any monotonic clock.
     pub now_ms: u64,
     /// The way to the stores.
-    pub stores: &'a dyn Stores,
-    /// Receives their responses, for [`TxnRun::on_response`].
+    pub stores: &'a dyn StoreSender,
+    /// Receives their responses, for [`TxnCoordinator::on_response`].
     pub sink: &'a Arc<dyn ReplySink>,
 }
 
 /// Runs one transaction across ranges, and retries it until it has an answer.
-pub struct TxnRun {
+pub struct TxnCoordinator {
     shared: Arc<SharedTxnState>,
-    work: WorkSlot,
-    profile: TxnProfile,
-    user: UserTag,
+    work: TxnWorkSlot,
+    profile: TxnProperties,
+    user: UserNameHash,
     routes: RouteSnapshot,
     /// `None`: it serves a client of this process.
     sequenced: Option<BatchContext>,
@@ -150,11 +150,11 @@ enum TxnStage {
     },
     ReadingOptimistically,
     Stepping,
-    Voting(VoteTimes),
+    Voting(VoteDeadline),
     /// A sequencer has the transaction.
     Forwarded(ForwardingGuard),
     /// The lock resolver asks what has become of the participants, or of the transaction whose sequencer is lost.
-    Settling(VoteTimes, Option<ForwardingGuard>),
+    Settling(VoteDeadline, Option<ForwardingGuard>),
     /// Another thread has the work.
     Computing(OffloadResult),
     /// Other nodes are asked. These have answered.
@@ -168,30 +168,30 @@ type PendingRequest = (usize, Vec<usize>, RequestBody);
 /// A lock key in a range whose leader is not known, and the range's route if that is known.
 type UnroutedKey = (Bytes, Option<Arc<Route>>);
 
-enum RunFlow {
+enum TxnControlFlow {
     Wait,
     /// Begin another try, after a pause of so many milliseconds.
     Again(u64),
     End(TxnResult),
 }
 
-impl RunFlow {
-    fn fail(error: RouterError) -> RunFlow {
-        RunFlow::End(Err(TxnFailure::Router(error)))
+impl TxnControlFlow {
+    fn fail(error: RouterError) -> TxnControlFlow {
+        TxnControlFlow::End(Err(TxnFailure::Router(error)))
     }
 }
 
-impl TxnRun {
+impl TxnCoordinator {
     /// A transaction that has not begun. It is answered soon after `deadline_ms` at the latest, unless it has many steps
     /// and makes progress.
     pub fn new(shared: Arc<SharedTxnState>, work: Box<dyn TxnWork>, deadline_ms: u64) -> Self {
-        TxnRun {
+        TxnCoordinator {
             routes: shared.cache.snapshot(),
             retries: RetryBudget::new(shared.policy, deadline_ms),
             shared,
             profile: work.profile(),
-            work: WorkSlot(Some(work)),
-            user: UserTag::default(),
+            work: TxnWorkSlot(Some(work)),
+            user: UserNameHash::default(),
             sequenced: None,
             lock_keys: BTreeMap::new(),
             keys_reservation: None,
@@ -255,7 +255,7 @@ impl TxnRun {
     /// Begins a try. The first [timer](Self::on_timer) does the same. Returns the answer if it is known at once.
     pub fn begin(&mut self, io: TxnIo<'_>) -> Option<TxnResult> {
         self.attempt.stay_ms = io.now_ms + STAY_MS;
-        self.follow(RunFlow::Again(0), io)
+        self.follow(TxnControlFlow::Again(0), io)
     }
 
     /// Takes in the response to a request with one of the run's [`TOKENS`].
@@ -277,7 +277,12 @@ impl TxnRun {
         self.follow(flow, io)
     }
 
-    fn on_range_response(&mut self, call: usize, response: Response, io: TxnIo<'_>) -> RunFlow {
+    fn on_range_response(
+        &mut self,
+        call: usize,
+        response: Response,
+        io: TxnIo<'_>,
+    ) -> TxnControlFlow {
         if response == Err(RequestError::AtWork) {
             return self.on_at_work(io);
         }
@@ -287,13 +292,15 @@ impl TxnRun {
         match self.stage {
             // Once `Prepare` is sent, the ranges decide.
             TxnStage::Voting(times) => self.voted(times, call, response, io),
-            _ if self.reply_memory.is_exceeded => RunFlow::End(Err(reply_memory::no_memory())),
+            _ if self.reply_memory.is_exceeded => {
+                TxnControlFlow::End(Err(reply_memory::no_memory()))
+            }
             _ => self.heard(call, response, io),
         }
     }
 
     /// A leader works on a request, or lets it wait for a lock key.
-    fn on_at_work(&mut self, io: TxnIo<'_>) -> RunFlow {
+    fn on_at_work(&mut self, io: TxnIo<'_>) -> TxnControlFlow {
         let until_ms = self.retries.note_progress(io.now_ms);
         if let Some(lock_key) = self.awaited().cloned() {
             if let Some(flow) = self.rejoin_sequencer(lock_key, io) {
@@ -301,11 +308,11 @@ impl TxnRun {
             }
             self.stay(true, io);
             if self.holds_up_others() {
-                return RunFlow::Wait;
+                return TxnControlFlow::Wait;
             }
         }
         self.timer_ms = self.timer_ms.max(until_ms);
-        RunFlow::Wait
+        TxnControlFlow::Wait
     }
 
     /// When [`on_timer`](Self::on_timer) has something to do.
@@ -334,7 +341,7 @@ impl TxnRun {
                 self.silent(io)
             }
             TxnStage::Forwarded(_) => self.fence(io),
-            TxnStage::Reserving { .. } => RunFlow::End(Err(TxnFailure::Conflict(
+            TxnStage::Reserving { .. } => TxnControlFlow::End(Err(TxnFailure::Conflict(
                 self.awaited().cloned().unwrap_or_default(),
             ))),
             &TxnStage::Voting(times) => {
@@ -343,27 +350,27 @@ impl TxnRun {
             }
             TxnStage::Settling(times, _) => self.settled(*times, io),
             TxnStage::Inquiring(_) => self.end_inquiry(io),
-            TxnStage::Computing(_) => RunFlow::Wait,
+            TxnStage::Computing(_) => TxnControlFlow::Wait,
         };
         self.follow(flow, io)
     }
 
-    fn follow(&mut self, mut flow: RunFlow, io: TxnIo<'_>) -> Option<TxnResult> {
+    fn follow(&mut self, mut flow: TxnControlFlow, io: TxnIo<'_>) -> Option<TxnResult> {
         loop {
             let pause_ms = match flow {
-                RunFlow::Wait => return None,
-                RunFlow::End(ended) if self.fall_back(&ended, io) => 0,
-                RunFlow::End(ended) => {
+                TxnControlFlow::Wait => return None,
+                TxnControlFlow::End(ended) if self.fall_back(&ended, io) => 0,
+                TxnControlFlow::End(ended) => {
                     self.abandon(io);
                     return Some(ended);
                 }
-                RunFlow::Again(pause_ms) => pause_ms,
+                TxnControlFlow::Again(pause_ms) => pause_ms,
             };
             self.release_attempt(io);
             self.reply_memory = ReplyMemory::default();
             self.stage = TxnStage::Paused;
             if !self.retries.may_begin(io.now_ms + pause_ms) {
-                flow = RunFlow::End(Err(self.retries.why.clone()));
+                flow = TxnControlFlow::End(Err(self.retries.why.clone()));
                 continue;
             }
             if pause_ms > 0 {
@@ -381,7 +388,7 @@ impl TxnRun {
     }
 
     /// Notes the lock keys of the work's next step, and takes that step.
-    fn carry_out(&mut self, next: TxnNextStep, io: TxnIo<'_>) -> RunFlow {
+    fn carry_out(&mut self, next: TxnNextStep, io: TxnIo<'_>) -> TxnControlFlow {
         let (sub_requests, holds) = match &next {
             TxnNextStep::OptimisticRead(all) => (&all[..], false),
             TxnNextStep::Step(all) | TxnNextStep::Commit(all) => (&all[..], true),
@@ -392,7 +399,7 @@ impl TxnRun {
         let named = || lock_keys_of(sub_requests);
         if self.profile.wait.is_none() && named().any(|it| it.0.len() > LOCK_KEY_BYTES_MAX) {
             let why = "a key whose name has 1 MiB or more can't be used together with keys of other ranges";
-            return RunFlow::fail(RouterError::Invalid(why.into()));
+            return TxnControlFlow::fail(RouterError::Invalid(why.into()));
         }
         let is_speculative = matches!(next, TxnNextStep::SpeculativeRun { .. });
         // A read that is disturbed would otherwise find its busy lock keys one by one, each in a try of its own.
@@ -419,7 +426,7 @@ impl TxnRun {
         let is_contended =
             self.retries.conflicts > 0 || self.lock_keys.keys().any(|it| self.is_contended(it, io));
         match self.way(is_contended, io) {
-            TxnWay::OwnAttempt(AttemptCase::Direct) => self.ask(next, io),
+            TxnPath::OwnAttempt(AttemptStrategy::Direct) => self.ask(next, io),
             way => self
                 .forward(way, io)
                 .unwrap_or_else(|| self.begin_reserving(next, io)),
@@ -427,11 +434,11 @@ impl TxnRun {
     }
 
     /// The way of a try that holds nothing yet. Its frontend has ruled out the ways of independent commands, and has decided on predictions.
-    fn way(&self, is_contended: bool, io: TxnIo<'_>) -> TxnWay {
-        let facts = TxnFacts {
+    fn way(&self, is_contended: bool, io: TxnIo<'_>) -> TxnPath {
+        let facts = TxnPathInputs {
             is_contended,
             may_be_forwarded: is_contended && self.may_be_forwarded(io),
-            ..TxnFacts::default()
+            ..TxnPathInputs::default()
         };
         facts.way()
     }
@@ -453,14 +460,14 @@ impl TxnRun {
     }
 
     /// Sends the commands of the next stage, or ends the try.
-    fn ask(&mut self, next: TxnNextStep, io: TxnIo<'_>) -> RunFlow {
+    fn ask(&mut self, next: TxnNextStep, io: TxnIo<'_>) -> TxnControlFlow {
         let (sub_requests, stage) = match next {
             TxnNextStep::OptimisticRead(sub_requests) => {
                 (sub_requests, TxnStage::ReadingOptimistically)
             }
             TxnNextStep::Step(sub_requests) => (sub_requests, TxnStage::Stepping),
             TxnNextStep::Commit(sub_requests) => {
-                let fill = |run: &TxnRun, of: &[usize], prepare: &mut Prepare| {
+                let fill = |run: &TxnCoordinator, of: &[usize], prepare: &mut Prepare| {
                     prepare.commands = run.commands(&sub_requests, of);
                 };
                 return self.vote(&sub_requests, io, fill);
@@ -473,10 +480,10 @@ impl TxnRun {
             }
             TxnNextStep::Reply(reply) => {
                 debug_assert!(self.attempt.participants.iter().all(|it| it.steps == 0));
-                return RunFlow::End(Ok(reply));
+                return TxnControlFlow::End(Ok(reply));
             }
-            TxnNextStep::GiveUp(reply) => return RunFlow::End(Ok(reply)),
-            TxnNextStep::Yield => return RunFlow::End(Err(TxnFailure::YIELDED)),
+            TxnNextStep::GiveUp(reply) => return TxnControlFlow::End(Ok(reply)),
+            TxnNextStep::Yield => return TxnControlFlow::End(Err(TxnFailure::YIELDED)),
             TxnNextStep::Again => {
                 count(&self.shared.metrics.reads_repeated);
                 return self.retries.after_conflict(None);
@@ -508,17 +515,17 @@ impl TxnRun {
         sends: Vec<PendingRequest>,
         until_ms: u64,
         io: TxnIo<'_>,
-    ) -> RunFlow {
+    ) -> TxnControlFlow {
         self.stage = stage;
         self.timer_ms = until_ms.min(io.now_ms + self.shared.policy.read_try_ms);
         if sends.is_empty() {
             return self.committed(io);
         }
         self.send(sends, io);
-        RunFlow::Wait
+        TxnControlFlow::Wait
     }
 
-    fn id(&mut self) -> AttemptId {
+    fn id(&mut self) -> TxnAttemptId {
         *self.attempt.id.get_or_insert_with(|| self.shared.next_id())
     }
 
@@ -531,7 +538,7 @@ impl TxnRun {
     }
 
     /// Reserves all lock keys in the order of their keys, before the commands of `then` are sent.
-    fn begin_reserving(&mut self, then: TxnNextStep, io: TxnIo<'_>) -> RunFlow {
+    fn begin_reserving(&mut self, then: TxnNextStep, io: TxnIo<'_>) -> TxnControlFlow {
         let mut groups: Vec<(Option<Arc<Route>>, Vec<Reserve>)> = Vec::new();
         for (lock_key, write) in &self.lock_keys {
             let one = Reserve {
@@ -579,9 +586,9 @@ impl TxnRun {
         optional.or(lock_keys.next())
     }
 
-    fn reserve_next(&mut self, io: TxnIo<'_>) -> RunFlow {
+    fn reserve_next(&mut self, io: TxnIo<'_>) -> TxnControlFlow {
         let TxnStage::Reserving { groups, then, .. } = &mut self.stage else {
-            return RunFlow::Wait;
+            return TxnControlFlow::Wait;
         };
         let Some(group) = groups.last().cloned() else {
             let next = std::mem::replace(&mut **then, TxnNextStep::Again);
@@ -606,10 +613,10 @@ impl TxnRun {
         };
         let body = self.step(participant, step);
         self.send(vec![(participant, Vec::new(), body)], io);
-        RunFlow::Wait
+        TxnControlFlow::Wait
     }
 
-    fn heard(&mut self, call: usize, response: Response, io: TxnIo<'_>) -> RunFlow {
+    fn heard(&mut self, call: usize, response: Response, io: TxnIo<'_>) -> TxnControlFlow {
         let asked = self.round.calls[call].place;
         match &mut self.stage {
             TxnStage::Seeking { routes_changed } => {
@@ -620,8 +627,8 @@ impl TxnRun {
                 }
                 let routes_changed = *routes_changed;
                 match self.round.open {
-                    0 => RunFlow::Again(self.retries.pause(routes_changed)),
-                    _ => RunFlow::Wait,
+                    0 => TxnControlFlow::Again(self.retries.pause(routes_changed)),
+                    _ => TxnControlFlow::Wait,
                 }
             }
             TxnStage::ReadingOptimistically => match response {
@@ -668,18 +675,18 @@ impl TxnRun {
                 answer => self.not_taken(asked, answer, io),
             },
             // No other stage has calls to ranges, apart from votes.
-            _ => RunFlow::Wait,
+            _ => TxnControlFlow::Wait,
         }
     }
 
     /// Goes on when all commands of an optimistic read or a step are answered.
-    fn go_on(&mut self, io: TxnIo<'_>) -> RunFlow {
+    fn go_on(&mut self, io: TxnIo<'_>) -> TxnControlFlow {
         if self.round.open > 0 {
-            return RunFlow::Wait;
+            return TxnControlFlow::Wait;
         }
         match self.round.take_replies() {
             Some(replies) => self.compute(replies, io),
-            None => RunFlow::fail(RouterError::Invalid(
+            None => TxnControlFlow::fail(RouterError::Invalid(
                 "a range has answered some of its commands only".into(),
             )),
         }
@@ -732,7 +739,7 @@ impl TxnRun {
     }
 }
 
-impl Drop for TxnRun {
+impl Drop for TxnCoordinator {
     fn drop(&mut self) {
         let Some(id) = self.attempt.id else { return };
         let resolver = &self.shared.lock_resolver;

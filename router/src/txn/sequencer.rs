@@ -19,7 +19,7 @@ use super::batch::{MemberOutcome, TxnBatch};
 use super::expiring_set::ExpiringSet;
 use super::run::{BatchContext, TxnIo, TxnResult};
 use super::work::BatchMember;
-use super::{count, sequencer_hints, SharedTxnState, TxnFailure, TxnRun};
+use super::{count, sequencer_hints, SharedTxnState, TxnCoordinator, TxnFailure};
 use crate::cache::RequestTarget;
 use crate::dispatch::IdHasher;
 use bytes::Bytes;
@@ -75,7 +75,7 @@ struct WaitingMember {
 }
 
 struct RunningBatch {
-    run: TxnRun,
+    run: TxnCoordinator,
     waiters: Vec<WaitingMember>,
 }
 
@@ -201,7 +201,7 @@ impl Sequencer {
         }
     }
 
-    fn drive(&mut self, io: TxnIo<'_>, input: impl Fn(&mut TxnRun) -> Option<TxnResult>) {
+    fn drive(&mut self, io: TxnIo<'_>, input: impl Fn(&mut TxnCoordinator) -> Option<TxnResult>) {
         for at in (0..self.running.len()).rev() {
             if let Some(ended) = input(&mut self.running[at].run) {
                 let running = self.running.swap_remove(at);
@@ -266,7 +266,7 @@ impl Sequencer {
         let waits_for = waiters[0].waits_for.clone();
         let batch = Box::new(TxnBatch::new(self.shared.clone(), members));
         let timeout_ms = waits_for.as_ref().map_or(BATCH_MS, |_| WAITING_BATCH_MS);
-        let run = TxnRun::new(self.shared.clone(), batch, io.now_ms + timeout_ms);
+        let run = TxnCoordinator::new(self.shared.clone(), batch, io.now_ms + timeout_ms);
         let sequenced = BatchContext {
             anchor: anchor(&waiters[0].request).expect("it was checked").clone(),
             hint: sequencer_hints::oldest(waiters.iter().flat_map(|it| &it.hint)),

@@ -14,7 +14,7 @@ use super::work::{SubRequest, OPTIMISTIC_READS_MAX};
 use super::{count, SharedTxnState, TxnFailure};
 use crate::bugs::{self, Bug};
 use crate::cache::Routes;
-use crate::stores::Stores;
+use crate::stores::StoreSender;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -33,7 +33,7 @@ pub(super) type StoreStamps = Mutex<BTreeMap<StoreId, (u64, u64)>>;
 pub type SnapshotReplies = Result<Vec<Bytes>, TxnFailure>;
 
 /// A store's response to a [`PeerCall::Reads`].
-pub fn answer(request: &Bytes, stores: &dyn Stores) -> Response {
+pub fn answer(request: &Bytes, stores: &dyn StoreSender) -> Response {
     let reads = Reads::decode(request.clone());
     let reads = reads.map_err(|error| RequestError::Invalid(error.to_string()))?;
     let reply = stores.read_ranges(&reads).unwrap_or_default();
@@ -68,7 +68,7 @@ impl SnapshotRead {
         evaluator: EvaluatorId,
         sub_requests: Vec<SubRequest>,
         routes: &Routes,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<Self> {
         let (mut shares, total) = (Vec::<StoreReads>::new(), sub_requests.len());
         for (index, sub_request) in sub_requests.into_iter().enumerate() {

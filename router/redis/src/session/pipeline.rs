@@ -29,7 +29,7 @@ use super::jobs::CommandJob;
 use super::replies::router_error;
 use super::reply_estimate::ExpectedReplySizes;
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_proto::Route;
@@ -45,7 +45,7 @@ const SPARE_ARGS_MAX: usize = 8;
 /// The unanswered commands of a connection, numbered from 0 in the order in which they were sent.
 #[derive(Default)]
 pub(crate) struct Pipeline {
-    entries: VecDeque<Entry>,
+    entries: VecDeque<PipelineEntry>,
     /// Number of the first entry.
     first: u64,
     /// Numbers of the waiting commands, ascending.
@@ -100,7 +100,7 @@ pub(crate) enum PipelineBarrier {
 }
 
 /// A command whose reply is not yet in the connection's buffer.
-pub(crate) struct Entry {
+pub(crate) struct PipelineEntry {
     pub context: CommandContext,
     pub began_us: u64,
     /// `None` if the command was answered when it was taken in, and while it starts.
@@ -142,7 +142,7 @@ pub(crate) struct CommandState {
 #[derive(Clone, Copy)]
 pub(crate) struct CommandContext {
     pub db: Database,
-    pub protocol: Protocol,
+    pub protocol: RespVersion,
     pub muted: bool,
     /// The keys that the command reads are [remembered](super::commands::tracking).
     pub remembered: bool,
@@ -222,7 +222,7 @@ impl CommandStage {
     }
 }
 
-impl Entry {
+impl PipelineEntry {
     pub fn stage(&self) -> &CommandStage {
         &self.stage
     }
@@ -377,7 +377,7 @@ impl Pipeline {
         self.held_bytes += bytes;
         self.awaited_bytes += awaited_bytes;
         self.index(command.number, &stage);
-        self.entries.push_back(Entry {
+        self.entries.push_back(PipelineEntry {
             context,
             began_us,
             command: Some(command),
@@ -392,7 +392,7 @@ impl Pipeline {
     pub fn push_done(&mut self, context: CommandContext, reply: Bytes, began_us: u64) {
         let bytes = ENTRY_BYTES + reply.len();
         self.held_bytes += bytes;
-        self.entries.push_back(Entry {
+        self.entries.push_back(PipelineEntry {
             context,
             began_us,
             command: None,
@@ -608,23 +608,23 @@ impl Pipeline {
         self.held_bytes + self.awaited_bytes
     }
 
-    pub fn entries(&self) -> &VecDeque<Entry> {
+    pub fn entries(&self) -> &VecDeque<PipelineEntry> {
         &self.entries
     }
 
     /// The stage of the first command.
     pub fn first_stage(&self) -> Option<&CommandStage> {
-        self.entries.front().map(Entry::stage)
+        self.entries.front().map(PipelineEntry::stage)
     }
 
     /// `None` if the command has left the pipeline, or has not arrived.
     #[inline]
-    pub fn get(&self, number: u64) -> Option<&Entry> {
+    pub fn get(&self, number: u64) -> Option<&PipelineEntry> {
         self.entries.get(number.checked_sub(self.first)? as usize)
     }
 
     #[inline]
-    pub fn get_mut(&mut self, number: u64) -> Option<&mut Entry> {
+    pub fn get_mut(&mut self, number: u64) -> Option<&mut PipelineEntry> {
         self.entries
             .get_mut(number.checked_sub(self.first)? as usize)
     }
@@ -653,7 +653,7 @@ impl Pipeline {
     }
 
     fn runs(&self, number: u64) -> bool {
-        let stage = self.get(number).map(Entry::stage);
+        let stage = self.get(number).map(PipelineEntry::stage);
         matches!(stage, Some(CommandStage::Running(_)))
     }
 

@@ -5,7 +5,7 @@ use super::Session;
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::reply;
 use rangekv_router::retry::RouterError;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 
 /// The buffer of replies grows to so many bytes without a check of the memory.
 const SMALL_BUFFER_BYTES: usize = 1 << 20;
@@ -43,7 +43,7 @@ impl Session {
     }
 
     /// Moves replies from the front of the pipeline to the buffer.
-    pub(super) fn drain(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub(super) fn drain(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         let mut has_moved = false;
         loop {
             while let Some((number, context, began_us, reply)) = self.pipeline.pop_done() {

@@ -10,7 +10,7 @@ use super::jobs::cross_range::{self, CrossRangeJob};
 use super::jobs::keyspace_scan::KeyspaceScanJob;
 use super::jobs::one_range::{self, SingleRangeJob};
 use super::jobs::{blocking_read, gather};
-use super::pipeline::{CommandStage, Entry, PendingCommand, StartCondition};
+use super::pipeline::{CommandStage, PendingCommand, PipelineEntry, StartCondition};
 use super::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
@@ -19,7 +19,7 @@ use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::Route;
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{CallOutcome, Dispatcher, RangeCall};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::sync::Arc;
 
 impl Session {
@@ -29,7 +29,7 @@ impl Session {
         &mut self,
         command: &mut PendingCommand,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         match self.start_job(command, now_ms, stores) {
             CommandStage::Done(reply) if transaction::is_finished_here(command.spec) => {
@@ -63,7 +63,7 @@ impl Session {
         &mut self,
         command: &mut PendingCommand,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         // First, since a pause of writes depends on a function's flags.
         if let Some(stage) = self.find_functions(command, now_ms) {
@@ -98,7 +98,7 @@ impl Session {
         &mut self,
         command: &mut PendingCommand,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         self.calls.refresh();
         let (spec, args, db) = (command.spec, &command.args, command.context.db);
@@ -137,8 +137,8 @@ impl Session {
             || self.transaction.has_turns(command.number)
             || blocking_read::has_open_end(spec, &command.args);
         let (key, route) = match placed {
-            KeyPlacement::One(route) if !needs_coordinator => (first_key, Some(route)),
-            KeyPlacement::Unknown(key) if !needs_coordinator => (key, None),
+            KeyRangeSpread::One(route) if !needs_coordinator => (first_key, Some(route)),
+            KeyRangeSpread::Unknown(key) if !needs_coordinator => (key, None),
             _ => return CrossRangeJob::start(self, command, record_keys, now_ms, stores),
         };
         SingleRangeJob::start(self, command, key, route, now_ms, stores)
@@ -147,7 +147,7 @@ impl Session {
     /// Whether a command can't overtake an earlier one: all are answered, or went to the same range, whose leader keeps their
     /// order (pipeline-in-order).
     #[inline]
-    fn keeps_order(&mut self, command: &PendingCommand, placed: &KeyPlacement) -> bool {
+    fn keeps_order(&mut self, command: &PendingCommand, placed: &KeyRangeSpread) -> bool {
         if self.calls.is_idle() {
             if self.calls.user() != Some(self.login.tag) {
                 self.name_request_streams();
@@ -155,8 +155,8 @@ impl Session {
             return true;
         }
         let waits_for = match placed {
-            KeyPlacement::One(route) => StartCondition::OtherRanges(Some(route)),
-            KeyPlacement::Unknown(_) | KeyPlacement::Several => StartCondition::AllCalls,
+            KeyRangeSpread::One(route) => StartCondition::OtherRanges(Some(route)),
+            KeyRangeSpread::Unknown(_) | KeyRangeSpread::Several => StartCondition::AllCalls,
         };
         self.may_start(command, waits_for)
     }
@@ -170,7 +170,7 @@ impl Session {
     }
 
     /// Starts the next waiting command. Returns whether that command waits no more.
-    pub(super) fn start_waiting(&mut self, now_ms: u64, stores: &dyn Stores) -> bool {
+    pub(super) fn start_waiting(&mut self, now_ms: u64, stores: &dyn StoreSender) -> bool {
         let next = self.pipeline.next_waiting();
         let Some(number) = next.filter(|number| !self.pipeline.holds_back(*number)) else {
             return false;
@@ -206,7 +206,7 @@ impl Session {
     }
 
     /// Starts refused calls over when their request stream is answered and their wait is over.
-    pub(super) fn restart(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub(super) fn restart(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         let mut outcomes = Vec::new();
         loop {
             let due = self.calls.take_due(now_ms, &mut outcomes);
@@ -227,17 +227,17 @@ impl Session {
         &mut self,
         mut call: RangeCall,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<CallOutcome> {
         let number = call.id.command;
-        let route = match self.pipeline.get(number).map(Entry::stage) {
+        let route = match self.pipeline.get(number).map(PipelineEntry::stage) {
             Some(CommandStage::OneRange(_)) => match self.place_again(&call) {
-                Some(KeyPlacement::One(route)) => Some(route),
-                Some(KeyPlacement::Unknown(key)) => {
+                Some(KeyRangeSpread::One(route)) => Some(route),
+                Some(KeyRangeSpread::Unknown(key)) => {
                     call.key = key;
                     None
                 }
-                Some(KeyPlacement::Several) | None => {
+                Some(KeyRangeSpread::Several) | None => {
                     self.pipeline.wait_again(number, now_ms);
                     self.take_early_messages();
                     return None;
@@ -253,7 +253,7 @@ impl Session {
 
     /// Where the keys lie now of a command that one range has refused. `None` if the command has lost its place in the order,
     /// and must wait for its turn again.
-    fn place_again(&self, call: &RangeCall) -> Option<KeyPlacement> {
+    fn place_again(&self, call: &RangeCall) -> Option<KeyRangeSpread> {
         let command = self.pipeline.command(call.id.command)?;
         // An earlier command waits again, because its keys lie in several ranges by now.
         let next = self.pipeline.next_waiting();
@@ -275,7 +275,7 @@ impl Session {
 }
 
 /// The ranges in which the keys of a command lie.
-enum KeyPlacement {
+enum KeyRangeSpread {
     /// In one range.
     One(Arc<Route>),
     /// The range of this key is not known yet.
@@ -286,22 +286,22 @@ enum KeyPlacement {
 
 /// `key` stands for the `keys` of a command that has fewer than two.
 #[inline]
-fn place(calls: &Dispatcher, spec: &CommandSpec, keys: &[Bytes], key: &Bytes) -> KeyPlacement {
+fn place(calls: &Dispatcher, spec: &CommandSpec, keys: &[Bytes], key: &Bytes) -> KeyRangeSpread {
     if keys.len() < 2 {
-        let unknown = || KeyPlacement::Unknown(key.clone());
-        return calls.lookup(key).map_or_else(unknown, KeyPlacement::One);
+        let unknown = || KeyRangeSpread::Unknown(key.clone());
+        return calls.lookup(key).map_or_else(unknown, KeyRangeSpread::One);
     }
     // Most often the first key's range holds all keys.
     let holds_all = |route: &Arc<Route>| keys.iter().all(|key| route.range.contains(key));
     if let Some(route) = calls.lookup(&keys[0]).filter(holds_all) {
-        return KeyPlacement::One(route);
+        return KeyRangeSpread::One(route);
     }
     let groups = gather::group_all(calls.routes(), keys);
     let unknown = groups.iter().find(|(route, _)| route.is_none());
     // The transaction of a command that can be split looks up the unknown ranges itself.
     let is_split = groups.len() > 1 && gather::merge_of(spec).is_some();
     match unknown {
-        Some((_, of)) if !is_split => KeyPlacement::Unknown(keys[of[0] as usize].clone()),
-        _ => KeyPlacement::Several,
+        Some((_, of)) if !is_split => KeyRangeSpread::Unknown(keys[of[0] as usize].clone()),
+        _ => KeyRangeSpread::Several,
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariant: each command and byte of a connection is collected once.
 
-use super::Client;
+use super::ClientHandle;
 use crate::users::Users;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ const NAME_BYTES_MAX: usize = 128;
 
 /// The host, name and user that the connections of one client have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ClientOrigin {
+pub struct ClientIdentity {
     /// Their address without its port.
     pub host: String,
     /// Of `CLIENT SETNAME`; empty = none.
@@ -61,7 +61,7 @@ pub(super) struct ClientUsageTable(Mutex<CollectedUsage>);
 
 #[derive(Default)]
 struct CollectedUsage {
-    minute: LastMinuteSums<ClientOrigin, ClientUsage>,
+    minute: LastMinuteSums<ClientIdentity, ClientUsage>,
     /// By user, since the start of the process.
     totals: BTreeMap<Bytes, ClientUsage>,
     /// The number of the present period.
@@ -70,7 +70,7 @@ struct CollectedUsage {
 
 impl ClientUsageTable {
     /// Adds what a connection has done since it was last collected.
-    pub fn collect(&self, client: &Client) {
+    pub fn collect(&self, client: &ClientHandle) {
         let [commands, received_bytes, sent_bytes] = client.take_growth();
         let mut usage = ClientUsage {
             commands,
@@ -84,7 +84,7 @@ impl ClientUsageTable {
         let (address, user) = (&client.address, client.user());
         usage.busiest = (usage.weight(), address.clone());
         let host = address.rsplit_once(':').map_or(&address[..], |it| it.0);
-        let origin = ClientOrigin {
+        let origin = ClientIdentity {
             host: host.to_owned(),
             name: client.name_up_to(NAME_BYTES_MAX),
             user: Bytes::copy_from_slice(&user[..user.len().min(NAME_BYTES_MAX)]),
@@ -115,7 +115,7 @@ impl ClientUsageTable {
     }
 
     /// All that was collected in the last minute.
-    pub fn sums(&self) -> BTreeMap<ClientOrigin, ClientUsage> {
+    pub fn sums(&self) -> BTreeMap<ClientIdentity, ClientUsage> {
         self.0.lock().minute.sums()
     }
 }

@@ -16,10 +16,10 @@ const ALL_CHANNELS: &str = "allchannels";
 
 /// A change that a client has asked for.
 #[derive(Clone)]
-pub struct AclChange(Kind);
+pub struct AclChange(AclChangeKind);
 
 #[derive(Clone)]
-enum Kind {
+enum AclChangeKind {
     Set {
         name: Bytes,
         rules: Vec<Bytes>,
@@ -50,7 +50,7 @@ impl AclChange {
                 "ERR ACL SETUSER takes at most {RULES_MAX} rules"
             )));
         }
-        Ok(AclChange(Kind::Set {
+        Ok(AclChange(AclChangeKind::Set {
             name: name.clone(),
             rules: join_selectors(words)?,
             incarnation,
@@ -72,18 +72,18 @@ impl AclChange {
         if names.iter().any(|name| name == DEFAULT) {
             return Err(reply::error("ERR The 'default' user cannot be removed"));
         }
-        Ok(AclChange(Kind::Delete(names.to_vec())))
+        Ok(AclChange(AclChangeKind::Delete(names.to_vec())))
     }
 
     /// Changes the records, and returns the reply. After an error they are unchanged; its text is for the client alone,
     /// since it may quote a password.
     pub fn apply(&self, records: &mut MetadataByName) -> Result<Bytes, String> {
         let (mut user, rules, required) = match &self.0 {
-            Kind::Delete(names) => {
+            AclChangeKind::Delete(names) => {
                 let remove = |name: &Bytes| records.remove(&record_name(name));
                 return Ok(reply::int(names.iter().filter_map(remove).count() as i64));
             }
-            Kind::Set {
+            AclChangeKind::Set {
                 name,
                 rules,
                 incarnation,

@@ -7,7 +7,7 @@
 //! Invariant: connections wait in the order of their arrival. Only the first has a timer, and it wakes the second when it leaves.
 
 use super::{record_name, MetadataByName, User, DEFAULT};
-use crate::session::Client;
+use crate::session::ClientHandle;
 use parking_lot::Mutex;
 use rangekv_proto::settings::MEMORY_MAX;
 use std::collections::VecDeque;
@@ -82,7 +82,7 @@ pub(crate) struct RateLimiter {
     paid_until_ns: [u64; 2],
     /// Decaying sums of commands and of their bytes.
     recent: (u64, u64),
-    queue: VecDeque<Arc<Client>>,
+    queue: VecDeque<Arc<ClientHandle>>,
 }
 
 impl RateLimiter {
@@ -97,7 +97,7 @@ impl RateLimiter {
     /// Otherwise it is queued, and the error says when it must ask again, in ms; `None` = when it is woken.
     pub fn admit(
         &mut self,
-        client: &Arc<Client>,
+        client: &Arc<ClientHandle>,
         is_queued: bool,
         now_ms: u64,
     ) -> Result<(u64, u64), Option<u64>> {

@@ -6,10 +6,10 @@
 //! A node may be started with a password. The user `default` then needs this password on this node whenever the records
 //! would let `default` in without one. So such a node is never open.
 
+pub(crate) mod acl_log;
 mod change;
 mod lease;
 pub(crate) mod limit;
-pub(crate) mod refusals;
 mod user;
 
 pub use change::AclChange;

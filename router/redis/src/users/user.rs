@@ -2,8 +2,8 @@
 
 use super::RateLimit;
 use bytes::Bytes;
-use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::codec::{decode_command, encode_command, Protocol};
+use rangekv_model_redis::acl::AclRights;
+use rangekv_model_redis::command_codec::{decode_command, encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::hex::hex;
 use ring::digest::{digest, SHA256};
@@ -47,7 +47,7 @@ pub(crate) struct User {
     /// Is only shown: the payload of a `RESTORE` is always checked.
     skips_sanitizing: bool,
     pub passwords: Vec<PasswordHash>,
-    pub rights: Rights,
+    pub rights: AclRights,
     /// Set by administrators. No rule of `ACL SETUSER` changes it.
     pub limit: RateLimit,
 }
@@ -139,7 +139,7 @@ impl User {
         let mut words = vec![self.name.clone(), incarnation.into()];
         words.extend(self.login_rules().chain(self.rights.rules()));
         words.extend(self.limit.encode().map(Bytes::from));
-        encode_command(Protocol::Resp2, Database::ZERO, &words)
+        encode_command(RespVersion::Resp2, Database::ZERO, &words)
     }
 
     /// The reverse of [`encode`](Self::encode); `None` if this version can't read the record.

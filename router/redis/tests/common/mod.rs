@@ -10,18 +10,18 @@ use leader::{Done, Locks, Memory, Outcomes, Touching};
 pub use node::TestNode;
 use node::NODE_REPLIES;
 use parking_lot::Mutex;
-use rangekv_model::eval::{Context, Evaluator, Txn, WatchTracker, SEED_STEP};
-use rangekv_model_redis::answer::RangeAnswer;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, WatchTracker, SEED_STEP};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::Database;
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedRouteCache;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::{is_for_lock_resolver, SharedTxnState};
 use rangekv_router_redis::session::{
-    Config, ConnectionControl, LookupTotals, NodeRequest, NodeServices, RedisFrontend, Session,
+    Config, ConnectionControl, LocalNodeTask, LookupTotals, NodeServices, RedisFrontend, Session,
 };
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -250,7 +250,7 @@ impl Fake {
             body: RequestBody::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,
-                command: encode_command(Protocol::Resp2, Database::new(0), args),
+                command: encode_command(RespVersion::Resp2, Database::new(0), args),
             },
         };
         let (_, writes, _) = inner.evaluate(&request);
@@ -602,8 +602,8 @@ impl Inner {
         }
     }
 
-    fn context<'a>(&self, range: &'a Range) -> Context<'a> {
-        Context {
+    fn context<'a>(&self, range: &'a Range) -> EvalContext<'a> {
+        EvalContext {
             now_ms: (self.clock)(self.now),
             uncertainty_ms: 0,
             latest_ms: (self.clock)(self.now),
@@ -705,7 +705,7 @@ impl Inner {
     }
 }
 
-impl Stores for Fake {
+impl StoreSender for Fake {
     fn local(&self) -> StoreId {
         StoreId(1)
     }
@@ -828,7 +828,7 @@ impl Closed {
         &self,
         frontend: &RedisFrontend,
         now_ms: u64,
-    ) -> Arc<rangekv_router_redis::session::Client> {
+    ) -> Arc<rangekv_router_redis::session::ClientHandle> {
         let thread = Arc::new(self.clone());
         let clients = &frontend.clients;
         let client = clients.open("a".into(), "b".into(), thread, now_ms, 100);

@@ -47,7 +47,7 @@ fn change_records(token: u64, apply: impl FnOnce(&mut MetadataByName) -> Result<
 
 /// Evaluates a command over a range that holds everything.
 fn alone(map: &mut Map, command: &Bytes) -> Bytes {
-    let context = Context {
+    let context = EvalContext {
         now_ms: 0,
         uncertainty_ms: 0,
         latest_ms: 0,
@@ -81,21 +81,21 @@ impl NodeServices for TestNode {
         })
     }
     /// Answers that there are no replicas. The libraries of functions are those of the thread.
-    fn run(&self, node_request: NodeRequest, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+    fn run(&self, node_request: LocalNodeTask, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
         let (local, protocol) = match node_request {
-            NodeRequest::Wait {
+            LocalNodeTask::Wait {
                 local, protocol, ..
             } => (local, protocol),
-            NodeRequest::Functions { command, .. } => {
+            LocalNodeTask::Functions { command, .. } => {
                 let reply = LIBRARIES.with_borrow_mut(|map| alone(map, &command));
                 NODE_REPLIES.with_borrow_mut(|done| done.push((token, Ok(reply))));
                 return None;
             }
-            NodeRequest::Users(change) => {
+            LocalNodeTask::Users(change) => {
                 change_records(token, |records| change.apply(records));
                 return None;
             }
-            NodeRequest::Settings(change) => {
+            LocalNodeTask::Settings(change) => {
                 change_records(token, |records| change.apply(records));
                 return None;
             }

@@ -4,18 +4,18 @@ use super::common::{Fake, Faults, World};
 use super::{ask, rest, world};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::exec;
 use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_model_redis::table::spec;
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::batch::TxnBatch;
 use rangekv_router::txn::run::{TxnIo, TxnResult};
 use rangekv_router::txn::sequencer::Sequencer;
 use rangekv_router::txn::work::TxnWork;
-use rangekv_router::txn::{is_for_lock_resolver, TxnRun};
-use rangekv_router_redis::cross_range::{member, CrossRangeCommands, TxnOrigin};
+use rangekv_router::txn::{is_for_lock_resolver, TxnCoordinator};
+use rangekv_router_redis::cross_range::{member, CrossRangeCommands, TxnEvalInputs};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
@@ -153,7 +153,7 @@ fn pipelined_scripts_share_their_round_trips() {
 /// The fake cluster, with a sequencer.
 struct WithSequencer(Arc<Fake>, Mutex<Vec<(Bytes, u64)>>);
 
-impl Stores for WithSequencer {
+impl StoreSender for WithSequencer {
     fn local(&self) -> StoreId {
         self.0.local()
     }
@@ -188,7 +188,7 @@ impl ReplySink for Responses {
     fn at_work(&self, _: u64) {}
 }
 
-const ORIGIN: TxnOrigin = TxnOrigin {
+const ORIGIN: TxnEvalInputs = TxnEvalInputs {
     unix_us: 0,
     seed: 0,
     author: 0,
@@ -206,7 +206,7 @@ fn script(world: &World, args: &[&str]) -> Box<dyn TxnWork> {
     let (frontend, spec) = (world.frontend.clone(), spec::lookup(b"eval").unwrap());
     let commands = CrossRangeCommands::one(
         frontend,
-        Protocol::Resp2,
+        RespVersion::Resp2,
         Database::new(0),
         spec,
         arguments(args),
@@ -247,7 +247,12 @@ fn end_at_sequencer(world: &mut World, works: Vec<Box<dyn TxnWork>>) -> Vec<(u64
         Arc::new(Responses::default()),
     );
     let sink: Arc<dyn ReplySink> = responses.clone();
-    let run = |work| (TxnRun::new(shared.clone(), work, world.now + 5_000), None);
+    let run = |work| {
+        (
+            TxnCoordinator::new(shared.clone(), work, world.now + 5_000),
+            None,
+        )
+    };
     let mut runs: Vec<_> = works.into_iter().map(run).collect();
     while runs.iter().any(|(_, ended)| ended.is_none()) {
         world.now += 1;
@@ -333,7 +338,7 @@ fn a_member_whose_watched_key_has_changed_fails_alone() {
     let mut world = world(8, Faults::default());
     let incr = |key| {
         encode_command(
-            Protocol::Resp2,
+            RespVersion::Resp2,
             Database::new(0),
             &arguments(&["INCR", key]),
         )
@@ -341,7 +346,7 @@ fn a_member_whose_watched_key_has_changed_fails_alone() {
     let transaction = |watched: &[(Bytes, Bytes)]| -> Box<dyn TxnWork> {
         let args = exec::arguments(watched, vec![incr("a"), incr("b")]);
         Box::new(
-            CrossRangeCommands::exec(world.frontend.clone(), Protocol::Resp2, &args, ORIGIN)
+            CrossRangeCommands::exec(world.frontend.clone(), RespVersion::Resp2, &args, ORIGIN)
                 .unwrap(),
         )
     };
@@ -367,7 +372,7 @@ fn a_script_that_only_reads_logs_nothing() {
 }
 
 /// Lets a transaction reserve a key. It says no more, so the key is held for six seconds.
-fn hold(world: &mut World, key: &str) -> TxnRun {
+fn hold(world: &mut World, key: &str) -> TxnCoordinator {
     let frontend = world.frontend.clone();
     let (args, spec) = (
         arguments(&["EVAL", "redis.call('incr', KEYS[1])", "1", key]),
@@ -375,13 +380,13 @@ fn hold(world: &mut World, key: &str) -> TxnRun {
     );
     let work = CrossRangeCommands::one(
         frontend,
-        Protocol::Resp2,
+        RespVersion::Resp2,
         Database::new(0),
         spec,
         args,
         ORIGIN,
     );
-    let mut run = TxnRun::new(
+    let mut run = TxnCoordinator::new(
         world.frontend.transactions.clone(),
         Box::new(work),
         world.now + 5_000,

@@ -2,14 +2,14 @@
 
 use super::{world, Faults};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::events::EventClasses;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::RedisModel;
 use rangekv_router_redis::cross_range::execution::{CommandExecution, ExecutionStep};
-use rangekv_router_redis::cross_range::TxnOrigin;
+use rangekv_router_redis::cross_range::TxnEvalInputs;
 use std::collections::BTreeMap;
 
 /// Records, and the notes of the evaluations over them.
@@ -21,7 +21,7 @@ struct Keyspace {
 
 impl Keyspace {
     fn evaluate(&mut self, command: &Bytes) -> Bytes {
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1,
             uncertainty_ms: 0,
             latest_ms: 1,
@@ -71,12 +71,12 @@ fn missing_keys_are_reported_as_in_one_range() {
         "PFADD h e",
     ] {
         filled.evaluate(&encode_command(
-            Protocol::Resp2,
+            RespVersion::Resp2,
             Database::new(0),
             &words(line),
         ));
     }
-    let origin = TxnOrigin {
+    let origin = TxnEvalInputs {
         unix_us: 0,
         seed: 0,
         author: 0,
@@ -110,10 +110,16 @@ fn missing_keys_are_reported_as_in_one_range() {
         ("OBJECT ENCODING a", 0),
     ] {
         let (args, mut whole, mut across) = (words(line), filled.clone(), filled.clone());
-        let expected = whole.evaluate(&encode_command(Protocol::Resp2, Database::new(0), &args));
+        let expected = whole.evaluate(&encode_command(RespVersion::Resp2, Database::new(0), &args));
         let spec = spec::lookup(&args[0]).unwrap();
-        let mut execution =
-            CommandExecution::new(Protocol::Resp2, Database::new(0), spec, args, false, origin);
+        let mut execution = CommandExecution::new(
+            RespVersion::Resp2,
+            Database::new(0),
+            spec,
+            args,
+            false,
+            origin,
+        );
         let (mut replies, mut count) = (Vec::new(), 0);
         let reply = loop {
             match execution.next(replies, &routes) {
@@ -142,7 +148,7 @@ fn a_get_reports_its_key_as_the_frontend_sends_it() {
     let mut keyspace = Keyspace::default();
     keyspace.evaluate(
         &writer
-            .request(Protocol::Resp2, Database::new(0), b"k", [0xff; 4])
+            .request(RespVersion::Resp2, Database::new(0), b"k", [0xff; 4])
             .unwrap(),
     );
     assert_eq!(keyspace.notes.len(), 1);

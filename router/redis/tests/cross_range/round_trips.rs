@@ -3,18 +3,18 @@
 use super::common::apply;
 use super::{rest, world, Faults, World};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn, WatchTracker};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, WatchTracker};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::{exec, RedisModel};
 use rangekv_router::txn::batch::TxnBatch;
 use rangekv_router::txn::work::{SubRequest, TxnNextStep, TxnWork};
-use rangekv_router_redis::cross_range::{CrossRangeCommands, TxnOrigin};
+use rangekv_router_redis::cross_range::{CrossRangeCommands, TxnEvalInputs};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-const ORIGIN: TxnOrigin = TxnOrigin {
+const ORIGIN: TxnEvalInputs = TxnEvalInputs {
     unix_us: 0,
     seed: 0,
     author: 0,
@@ -43,7 +43,7 @@ struct Keyspace(BTreeMap<Bytes, Bytes>);
 
 impl Keyspace {
     fn evaluate(&mut self, command: &Bytes) -> Bytes {
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1,
             uncertainty_ms: 0,
             latest_ms: 1,
@@ -61,7 +61,7 @@ impl Keyspace {
     }
 
     fn exec(&mut self, args: &[Bytes]) -> Bytes {
-        self.evaluate(&encode_command(Protocol::Resp2, Database::new(0), args))
+        self.evaluate(&encode_command(RespVersion::Resp2, Database::new(0), args))
     }
 
     /// The reply of a transaction, and its round trips. One that only reads must hold nothing.
@@ -99,7 +99,7 @@ fn repeated(lines: &str, count: u32) -> Vec<Bytes> {
     for n in 0..count {
         for line in lines.replace('#', &n.to_string()).split("; ") {
             commands.push(encode_command(
-                Protocol::Resp2,
+                RespVersion::Resp2,
                 Database::new(0),
                 &words(line),
             ));
@@ -128,7 +128,7 @@ fn a_thousand_commands_between_ranges_share_their_round_trips() {
         let mut one = many.clone();
         let (args, check) = (repeated(lines, 1_000), repeated(check, 1_000));
         let mut work =
-            CrossRangeCommands::exec(world.frontend.clone(), Protocol::Resp2, &args, ORIGIN)
+            CrossRangeCommands::exec(world.frontend.clone(), RespVersion::Resp2, &args, ORIGIN)
                 .unwrap();
         let expected = (one.exec(&args), round_trips);
         assert_eq!(many.run(&world, &mut work), expected, "{lines}");
@@ -149,7 +149,7 @@ fn a_script_reads_a_hundred_keys_in_two_or_three_round_trips() {
             let args = ["EVAL_RO", SUM, "0"].map(Bytes::from).to_vec();
             let script = CrossRangeCommands::one(
                 frontend,
-                Protocol::Resp2,
+                RespVersion::Resp2,
                 Database::new(0),
                 spec,
                 args,

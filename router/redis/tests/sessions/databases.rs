@@ -3,7 +3,7 @@
 use super::common::{session, Faults, World};
 use super::text;
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::acl::AclRights;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::{spec, subcommands};
 use rangekv_router_redis::resp::{Parser, RequestLimits};
@@ -60,7 +60,7 @@ fn output(world: &mut World) -> String {
 
 #[test]
 fn every_command_needs_a_database_or_is_known_to_be_shared() {
-    let mut rights = Rights::default();
+    let mut rights = AclRights::default();
     for rule in ["~*", "&*", "+@all", "db=3"] {
         rights.apply(rule.as_bytes()).unwrap();
     }

@@ -4,7 +4,7 @@
 use super::common::{session, Faults, World};
 use super::text;
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::acl::{script_rights, Rights};
+use rangekv_model_redis::acl::{script_rights, AclRights};
 use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_router_redis::resp::{Parser, RequestLimits};
 use rangekv_router_redis::users::{MetadataByName, MetadataLease, PasswordHash, Users};
@@ -60,7 +60,7 @@ fn scripts_and_functions_have_the_rights_of_their_user_wherever_they_run() {
     let library = format!("#!lua name=l\nredis.register_function('f', function() {across} end)");
     world.send_args(&["FUNCTION", "LOAD", &library]);
     replies(&mut world);
-    let mut rights = Rights::default();
+    let mut rights = AclRights::default();
     ["+get", "~*"]
         .iter()
         .for_each(|rule| rights.apply(rule.as_bytes()).unwrap());

@@ -9,7 +9,7 @@ mod connection {
 
 use crate::poll::Waker;
 use crate::sync::explore;
-use inbox::{Inbox, Mailbox, ThreadMessage};
+use inbox::{ConnectionMailbox, Inbox, ThreadMessage};
 use rangekv_proto::{ReplySink, RequestError};
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ fn mail_wakes_a_thread_that_sleeps() {
         loom::thread::spawn(move || sender.send(ThreadMessage::HangUp(1)));
         let (sender, id) = (inbox.clone(), 2);
         loom::thread::spawn(move || {
-            let mailbox = Mailbox {
+            let mailbox = ConnectionMailbox {
                 inbox: sender,
                 thread: 0,
                 id,

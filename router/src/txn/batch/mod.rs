@@ -22,7 +22,7 @@ mod speculation;
 pub use predictions::ReplyPredictions;
 
 use super::work::{
-    BatchMember, ForwardedTxn, TxnNextStep, TxnProfile, TxnWork, Vote, OPTIMISTIC_READS_MAX,
+    BatchMember, ForwardedTxn, TxnNextStep, TxnProperties, TxnWork, Vote, OPTIMISTIC_READS_MAX,
 };
 use super::SharedTxnState;
 use crate::cache::Routes;
@@ -70,7 +70,7 @@ struct BatchEntry {
 /// Several transactions that run as one, and take effect in the order of their list.
 pub struct TxnBatch {
     shared: Arc<SharedTxnState>,
-    profile: TxnProfile,
+    profile: TxnProperties,
     entries: Vec<BatchEntry>,
     predictor: ReplyPredictor,
     tries: u32,
@@ -107,10 +107,10 @@ impl TxnBatch {
         let (first, is_own) = (members[0].0.profile(), members[0].1.is_none());
         TxnBatch {
             shared,
-            profile: TxnProfile {
+            profile: TxnProperties {
                 name: first.name.filter(|_| is_own),
                 is_read_only: first.is_read_only && is_own,
-                ..TxnProfile::of(first.evaluator)
+                ..TxnProperties::of(first.evaluator)
             },
             entries: members.into_iter().map(entry).collect(),
             predictor: ReplyPredictor::default(),
@@ -274,7 +274,7 @@ impl TxnBatch {
 }
 
 impl TxnWork for TxnBatch {
-    fn profile(&self) -> TxnProfile {
+    fn profile(&self) -> TxnProperties {
         self.profile.clone()
     }
 

@@ -10,11 +10,11 @@ use super::{GroupCoordinator, GroupMember, LOCK_KEYS_MAX};
 use crate::cache::{RequestTarget, Routes};
 use crate::dispatch::IdHasher;
 use crate::retry::RouterError;
-use crate::stores::Stores;
+use crate::stores::StoreSender;
 use crate::txn::expiring_set::hash;
 use crate::txn::lock_resolver::{MARKS_KEPT_MS, POLL_MS};
 use crate::txn::run::TxnIo;
-use crate::txn::wire::{self, Answer, AttemptId, ParticipantAddress};
+use crate::txn::wire::{self, Answer, ParticipantAddress, TxnAttemptId};
 use crate::txn::work::lock_keys_of;
 use crate::txn::{count, TxnFailure};
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use prost::Message;
 use rangekv_proto::internal::txn_reply::Sequenced;
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare};
 use rangekv_proto::internal::Addresses;
-use rangekv_proto::{RequestError, Response, TraceMark, Votes};
+use rangekv_proto::{ParticipantVotes, RequestError, Response, TraceMark};
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::atomic::Ordering::Relaxed;
@@ -42,11 +42,11 @@ const STRAGGLES_MS_MIN: u64 = 10;
 /// One attempt to commit several independent transactions, with one `Prepare` for each range.
 #[derive(Default)]
 pub(super) struct CommitGroup {
-    id: AttemptId,
-    participants: Vec<Participant>,
+    id: TxnAttemptId,
+    participants: Vec<GroupParticipant>,
     /// Those that are not answered yet.
-    entries: Vec<Entry>,
-    votes: Votes,
+    entries: Vec<GroupEntry>,
+    votes: ParticipantVotes,
     first_token: u64,
     /// How many `Prepare`s have no response yet.
     open: usize,
@@ -71,7 +71,7 @@ enum GroupStage {
     Resolving,
 }
 
-struct Participant {
+struct GroupParticipant {
     place: RequestTarget,
     anchor: Bytes,
     commands: Vec<Bytes>,
@@ -91,7 +91,7 @@ enum PrepareRefusal {
     Lasting,
 }
 
-struct Entry {
+struct GroupEntry {
     member: GroupMember,
     /// For each command: its participant, and its place among the commands of that.
     places: Vec<(usize, usize)>,
@@ -100,7 +100,10 @@ struct Entry {
 
 impl CommitGroup {
     /// Takes members from the front of the queue. Those that fit into no group are given back.
-    pub fn form(coordinator: &mut GroupCoordinator, stores: &dyn Stores) -> Option<CommitGroup> {
+    pub fn form(
+        coordinator: &mut GroupCoordinator,
+        stores: &dyn StoreSender,
+    ) -> Option<CommitGroup> {
         let mut group = CommitGroup::default();
         let routes = coordinator.shared.cache.snapshot().cache;
         let evaluator = coordinator.queue.front()?.transaction.evaluator;
@@ -133,7 +136,7 @@ impl CommitGroup {
                 commands.push(sub_request.command.clone());
             }
             lock_keys += member.lock_keys;
-            group.entries.push(Entry {
+            group.entries.push(GroupEntry {
                 member,
                 places,
                 needs,
@@ -150,7 +153,7 @@ impl CommitGroup {
         &mut self,
         member: &GroupMember,
         routes: &Routes,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<Vec<(usize, usize)>> {
         let mut places = Vec::with_capacity(member.transaction.sub_requests.len());
         for sub_request in &member.transaction.sub_requests {
@@ -158,11 +161,11 @@ impl CommitGroup {
             let route = routes.lookup(anchor);
             let route =
                 route.filter(|route| others.iter().all(|it| route.range.contains(&it.0)))?;
-            let is_there = |it: &Participant| it.place.range == route.range.id;
+            let is_there = |it: &GroupParticipant| it.place.range == route.range.id;
             let known = self.participants.iter().position(is_there);
             places.push((known.unwrap_or(self.participants.len()), 0));
             if known.is_none() {
-                self.participants.push(Participant {
+                self.participants.push(GroupParticipant {
                     place: RequestTarget::leader_of(route)
                         .filter(|it| !stores.is_silent(it.store))?,
                     anchor: anchor.clone(),
@@ -188,7 +191,7 @@ impl CommitGroup {
         };
         let group = Bytes::from(addresses.encode_to_vec());
         let head = addresses.all.first().cloned();
-        let unset = |it: &Participant| vec![0; it.commands.len()];
+        let unset = |it: &GroupParticipant| vec![0; it.commands.len()];
         let mut needs: Vec<Vec<u64>> = self.participants.iter().map(unset).collect();
         for entry in &mut self.entries {
             let deadline_ms = io.now_ms + entry.member.transaction.timeout_ms;
@@ -228,7 +231,7 @@ impl CommitGroup {
     }
 
     fn addresses(&self) -> Vec<ParticipantAddress> {
-        let address = |it: &Participant| it.place.address(it.anchor.clone());
+        let address = |it: &GroupParticipant| it.place.address(it.anchor.clone());
         self.participants.iter().map(address).collect()
     }
 
@@ -297,7 +300,7 @@ impl CommitGroup {
     /// The groups of all gateways take a contended lock key in turn. A sequencer takes all their members at once, so later ones go there.
     fn note_wait(&self, lock_key: &Bytes, coordinator: &GroupCoordinator, now_ms: u64) {
         let wants =
-            |it: &Entry| it.member.transaction.may_be_forwarded && it.member.names(lock_key);
+            |it: &GroupEntry| it.member.transaction.may_be_forwarded && it.member.names(lock_key);
         if !lock_key.is_empty() && self.entries.iter().any(wants) {
             if coordinator.awaited.has(lock_key, now_ms) {
                 coordinator.shared.conflicts.note(lock_key, now_ms);
@@ -361,7 +364,7 @@ impl CommitGroup {
         // Even after its deadline, a member waits until every range that can be reached has voted (unknown-is-over).
         let has_asked = self.asked_ms.is_some_and(|it| io.now_ms >= it + SILENCE_MS);
         let votes = self.votes;
-        let is_over = |it: &mut Entry| {
+        let is_over = |it: &mut GroupEntry| {
             votes.decide(it.needs).is_some()
                 || has_asked && it.member.deadline_ms <= Some(io.now_ms)
         };
@@ -371,12 +374,12 @@ impl CommitGroup {
     }
 }
 
-impl Entry {
+impl GroupEntry {
     /// Answers the member, or lets it queue again.
     fn end(
         self,
-        votes: Votes,
-        participants: &mut [Participant],
+        votes: ParticipantVotes,
+        participants: &mut [GroupParticipant],
         coordinator: &mut GroupCoordinator,
         now_ms: u64,
     ) {
@@ -419,7 +422,7 @@ impl Entry {
 
 /// Gives members that share a written lock key, directly or through others, the same set of participants, by union-find. Lock keys with the same
 /// hash count as one.
-fn join_needs(entries: &mut [Entry], lock_keys: usize) {
+fn join_needs(entries: &mut [GroupEntry], lock_keys: usize) {
     fn root(parents: &mut [usize], mut at: usize) -> usize {
         while parents[at] != at {
             parents[at] = parents[parents[at]];

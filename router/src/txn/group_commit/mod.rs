@@ -14,7 +14,7 @@ use super::expiring_set::ExpiringSet;
 use super::run::TxnIo;
 use super::snapshot_read::SnapshotReplies;
 use super::work::{lock_keys_of, SubRequest};
-use super::{AttemptId, SharedTxnState};
+use super::{SharedTxnState, TxnAttemptId};
 use bytes::Bytes;
 use group::CommitGroup;
 use parking_lot::Mutex;
@@ -137,14 +137,14 @@ impl GroupCoordinator {
         self.expected += 1;
     }
 
-    fn next_id(&mut self, mono_us: u64) -> AttemptId {
+    fn next_id(&mut self, mono_us: u64) -> TxnAttemptId {
         self.offset_us = self.offset_us.max(self.latest_us.saturating_sub(mono_us));
         self.latest_us = (mono_us + self.offset_us).max(self.latest_us + 1);
         let (store, boot) = self.shared.process;
-        AttemptId {
+        TxnAttemptId {
             store,
             boot,
-            number: AttemptId::GROUP + self.latest_us,
+            number: TxnAttemptId::GROUP + self.latest_us,
         }
     }
 }

@@ -3,12 +3,12 @@
 //! Each message goes to the leader of the range that holds a key, wherever that is now. It is sent again until it is
 //! answered, which changes nothing the second time.
 
-use super::{ResolverTurn, LOCK_RESOLVER_TOKENS};
+use super::{LockedResolver, LOCK_RESOLVER_TOKENS};
 use crate::cache::RequestTarget;
 use crate::dispatch::IdHasher;
 use crate::retry::{backoff_ms, FailedAttempt, RetryAction};
 use crate::txn::run::candidate;
-use crate::txn::wire::{self, AttemptId};
+use crate::txn::wire::{self, TxnAttemptId};
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Kind, Release};
 use rangekv_proto::RequestError;
@@ -20,7 +20,7 @@ const RELEASE_MS: u64 = 6_000;
 
 /// A message until it is answered.
 pub(super) struct PendingRequest {
-    pub id: AttemptId,
+    pub id: TxnAttemptId,
     pub round: u64,
     pub participant: usize,
     /// Lock keys in another range than their anchor; empty = the message is for the anchor.
@@ -36,7 +36,7 @@ pub(super) struct PendingRequest {
 }
 
 impl PendingRequest {
-    pub fn new(id: AttemptId, round: u64, participant: usize) -> Self {
+    pub fn new(id: TxnAttemptId, round: u64, participant: usize) -> Self {
         PendingRequest {
             id,
             round,
@@ -52,7 +52,7 @@ impl PendingRequest {
     }
 
     /// A `Release` for each of these leaders.
-    pub fn releases(id: AttemptId, leaders: Vec<RequestTarget>) -> impl Iterator<Item = Self> {
+    pub fn releases(id: TxnAttemptId, leaders: Vec<RequestTarget>) -> impl Iterator<Item = Self> {
         leaders.into_iter().map(move |leader| PendingRequest {
             release: Some(leader),
             ..PendingRequest::new(id, 0, 0)
@@ -105,7 +105,7 @@ impl RequestQueue {
     }
 }
 
-impl ResolverTurn<'_> {
+impl LockedResolver<'_> {
     /// Sends new requests, except for those that are due later.
     pub(super) fn send(&mut self, requests: impl IntoIterator<Item = PendingRequest>) {
         let first = self.inner.queue.last_token + 1;

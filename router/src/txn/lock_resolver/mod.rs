@@ -1,6 +1,6 @@
 //! Makes the outcome of transactions known to all their ranges, and finds out outcomes that nobody knows.
 //!
-//! An attempt comes here when its outcome is decided, or when its [`TxnRun`](super::TxnRun) ends before that. Each process has
+//! An attempt comes here when its outcome is decided, or when its [`TxnCoordinator`](super::TxnCoordinator) ends before that. Each process has
 //! one lock resolver, which does not depend on connections. It sends from the thread that calls it.
 //!
 //! ```text
@@ -24,16 +24,16 @@ mod delivery;
 mod resolution;
 
 use super::run::TxnIo;
-use super::wire::{self, Answer, AttemptId, ParticipantAddress};
+use super::wire::{self, Answer, ParticipantAddress, TxnAttemptId};
 use crate::cache::{RequestTarget, RouteSnapshot, SharedRouteCache};
 use crate::retry::{backoff_ms, RetryPolicy};
-use crate::stores::Stores;
+use crate::stores::StoreSender;
 use bytes::Bytes;
 use delivery::{PendingRequest, RequestQueue};
 use parking_lot::Mutex;
 use rangekv_proto::internal::txn_reply::{state::Kind as ParticipantState, State};
 use rangekv_proto::{
-    OrphanedAttempt, ReplySink, RequestBody, RequestError, Response, TraceMark, Votes,
+    OrphanedTxnAttempt, ParticipantVotes, ReplySink, RequestBody, RequestError, Response, TraceMark,
 };
 use resolution::{AttemptResolution, ResolutionParticipant, ResolutionStage};
 use std::collections::BTreeMap;
@@ -71,17 +71,17 @@ pub struct LockResolver {
     policy: RetryPolicy,
     sink: Arc<dyn ReplySink>,
     // Held while messages are made, never while they are sent: a store that can't be reached answers at once.
-    inner: Mutex<Inner>,
+    inner: Mutex<ResolverState>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct ResolverState {
     routes: RouteSnapshot,
-    endings: BTreeMap<AttemptId, AttemptResolution>,
+    endings: BTreeMap<TxnAttemptId, AttemptResolution>,
     queue: RequestQueue,
     rounds: u64,
     /// Attempts whose marks may go.
-    resolved: Vec<AttemptId>,
+    resolved: Vec<TxnAttemptId>,
     forget_at_ms: u64,
 }
 
@@ -101,7 +101,7 @@ impl LockResolver {
     }
 
     /// All participants are prepared.
-    pub(super) fn commit(&self, id: AttemptId, all: Vec<ParticipantAddress>, io: TxnIo<'_>) {
+    pub(super) fn commit(&self, id: TxnAttemptId, all: Vec<ParticipantAddress>, io: TxnIo<'_>) {
         self.with(io.now_ms, io.stores, |to| {
             to.begin(id, AttemptResolution::of(all), ResolutionStage::Committing);
             to.forget();
@@ -109,13 +109,13 @@ impl LockResolver {
     }
 
     /// A participant has refused. These are all others.
-    pub(super) fn abort(&self, id: AttemptId, others: Vec<ParticipantAddress>, io: TxnIo<'_>) {
+    pub(super) fn abort(&self, id: TxnAttemptId, others: Vec<ParticipantAddress>, io: TxnIo<'_>) {
         let (ending, stage) = (AttemptResolution::of(others), ResolutionStage::Aborting);
         self.with(io.now_ms, io.stores, |to| to.begin(id, ending, stage));
     }
 
     /// Not all participants have answered. [`take_outcome`](Self::take_outcome) says what has become of them.
-    pub(super) fn settle(&self, id: AttemptId, all: Vec<ParticipantAddress>, io: TxnIo<'_>) {
+    pub(super) fn settle(&self, id: TxnAttemptId, all: Vec<ParticipantAddress>, io: TxnIo<'_>) {
         let (ending, stage) = (AttemptResolution::awaited(all), ResolutionStage::Asking);
         self.with(io.now_ms, io.stores, |to| to.begin(id, ending, stage));
     }
@@ -125,9 +125,9 @@ impl LockResolver {
     /// [loses its interest](Self::lose_interest).
     pub(super) fn end_group(
         &self,
-        id: AttemptId,
+        id: TxnAttemptId,
         participants: Vec<ParticipantAddress>,
-        votes: Votes,
+        votes: ParticipantVotes,
         asks: bool,
         io: TxnIo<'_>,
     ) {
@@ -153,7 +153,10 @@ impl LockResolver {
     }
 
     /// The known votes of a group, and the replies that participants have told since the last call, by their positions.
-    pub(super) fn take_votes(&self, id: AttemptId) -> (Votes, Vec<(usize, Vec<Bytes>)>) {
+    pub(super) fn take_votes(
+        &self,
+        id: TxnAttemptId,
+    ) -> (ParticipantVotes, Vec<(usize, Vec<Bytes>)>) {
         let mut inner = self.inner.lock();
         let ending = inner.endings.get_mut(&id);
         let ending = ending.expect("it stays while it is awaited");
@@ -163,7 +166,7 @@ impl LockResolver {
     }
 
     /// The outcome of an attempt that was given to [`settle`](Self::settle), once.
-    pub fn take_outcome(&self, id: AttemptId) -> Option<AttemptOutcome> {
+    pub fn take_outcome(&self, id: TxnAttemptId) -> Option<AttemptOutcome> {
         let mut inner = self.inner.lock();
         let outcome = inner.endings.get_mut(&id)?.outcome.take()?;
         inner.lose_interest(id);
@@ -171,13 +174,13 @@ impl LockResolver {
     }
 
     /// Nobody will ask for the outcome.
-    pub fn lose_interest(&self, id: AttemptId) {
+    pub fn lose_interest(&self, id: TxnAttemptId) {
         self.inner.lock().lose_interest(id);
     }
 
     /// The connection of an attempt has ended before all participants had answered. The next [`on_timer`](Self::on_timer)
     /// begins to find out what has become of it.
-    pub fn adopt(&self, id: AttemptId, participants: Vec<ParticipantAddress>, is_refused: bool) {
+    pub fn adopt(&self, id: TxnAttemptId, participants: Vec<ParticipantAddress>, is_refused: bool) {
         let stage = if is_refused {
             ResolutionStage::Aborting
         } else {
@@ -195,22 +198,22 @@ impl LockResolver {
     /// An attempt has ended after steps at these leaders, and was prepared nowhere.
     pub fn release(
         &self,
-        id: AttemptId,
+        id: TxnAttemptId,
         places: Vec<RequestTarget>,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) {
         let requests = PendingRequest::releases(id, places);
         self.with(now_ms, stores, |to| to.send(requests));
     }
 
     /// The same, for an attempt whose connection has ended. The next [`on_timer`](Self::on_timer) sends the messages.
-    pub fn release_soon(&self, id: AttemptId, places: Vec<RequestTarget>) {
+    pub fn release_soon(&self, id: TxnAttemptId, places: Vec<RequestTarget>) {
         self.change(|inner| inner.queue.post(PendingRequest::releases(id, places)));
     }
 
     /// Ends an attempt for a leader. If that is under way already, the participant joins the others whose answers count.
-    pub fn recover(&self, orphan: OrphanedAttempt, now_ms: u64, stores: &dyn Stores) {
+    pub fn recover(&self, orphan: OrphanedTxnAttempt, now_ms: u64, stores: &dyn StoreSender) {
         // The address of a participant is known to the head. The anchor's range has it, or the participant was ended there.
         let mut participant = ResolutionParticipant::default();
         (participant.address.anchor, participant.lock_keys) = (orphan.anchor, orphan.lock_keys);
@@ -232,12 +235,18 @@ impl LockResolver {
     }
 
     /// Takes in the response to a message whose token [`is_for_lock_resolver`].
-    pub fn on_response(&self, token: u64, response: Response, now_ms: u64, stores: &dyn Stores) {
+    pub fn on_response(
+        &self,
+        token: u64,
+        response: Response,
+        now_ms: u64,
+        stores: &dyn StoreSender,
+    ) {
         self.with(now_ms, stores, |to| to.heard(token, response));
     }
 
     /// Sends what is due.
-    pub fn on_timer(&self, now_ms: u64, stores: &dyn Stores) {
+    pub fn on_timer(&self, now_ms: u64, stores: &dyn StoreSender) {
         self.with(now_ms, stores, |to| {
             while let Some(token) = to.inner.queue.pop_due(now_ms) {
                 to.send_now(token);
@@ -266,7 +275,7 @@ impl LockResolver {
     }
 
     /// Changes what is to be done. Tells the sink if there is something to do earlier than before.
-    fn change(&self, change: impl FnOnce(&mut Inner)) {
+    fn change(&self, change: impl FnOnce(&mut ResolverState)) {
         let mut inner = self.inner.lock();
         let before = inner.next_timer().unwrap_or(u64::MAX);
         change(&mut inner);
@@ -277,11 +286,16 @@ impl LockResolver {
         }
     }
 
-    fn with(&self, now_ms: u64, stores: &dyn Stores, change: impl FnOnce(&mut ResolverTurn<'_>)) {
+    fn with(
+        &self,
+        now_ms: u64,
+        stores: &dyn StoreSender,
+        change: impl FnOnce(&mut LockedResolver<'_>),
+    ) {
         let mut out = Vec::new();
         self.change(|inner| {
             self.cache.refresh(&mut inner.routes);
-            change(&mut ResolverTurn {
+            change(&mut LockedResolver {
                 cache: &self.cache,
                 policy: &self.policy,
                 inner,
@@ -296,13 +310,13 @@ impl LockResolver {
     }
 }
 
-impl Inner {
+impl ResolverState {
     fn next_timer(&self) -> Option<u64> {
         let forget = (!self.resolved.is_empty()).then_some(self.forget_at_ms);
         self.queue.next_timer().into_iter().chain(forget).min()
     }
 
-    fn lose_interest(&mut self, id: AttemptId) {
+    fn lose_interest(&mut self, id: TxnAttemptId) {
         if let Some(ending) = self.endings.get_mut(&id) {
             ending.is_awaited = false;
             if ending.stage == ResolutionStage::Over {
@@ -312,7 +326,7 @@ impl Inner {
     }
 
     /// Begins a stage. Returns its requests.
-    fn enter(&mut self, id: AttemptId, stage: ResolutionStage) -> Vec<PendingRequest> {
+    fn enter(&mut self, id: TxnAttemptId, stage: ResolutionStage) -> Vec<PendingRequest> {
         let Some(ending) = self.endings.get_mut(&id) else {
             return Vec::new();
         };
@@ -329,32 +343,32 @@ impl Inner {
 }
 
 /// One call of the lock resolver, with the lock held.
-struct ResolverTurn<'a> {
+struct LockedResolver<'a> {
     cache: &'a SharedRouteCache,
     policy: &'a RetryPolicy,
-    inner: &'a mut Inner,
+    inner: &'a mut ResolverState,
     now_ms: u64,
-    stores: &'a dyn Stores,
+    stores: &'a dyn StoreSender,
     /// The requests to send once the lock is free.
     out: &'a mut Vec<(RequestTarget, RequestBody, u64)>,
 }
 
-impl ResolverTurn<'_> {
+impl LockedResolver<'_> {
     /// Takes an attempt over.
-    fn begin(&mut self, id: AttemptId, ending: AttemptResolution, stage: ResolutionStage) {
+    fn begin(&mut self, id: TxnAttemptId, ending: AttemptResolution, stage: ResolutionStage) {
         self.inner.endings.insert(id, ending);
         self.enter(id, stage);
     }
 
     /// Begins a stage and sends its requests.
-    fn enter(&mut self, id: AttemptId, stage: ResolutionStage) {
+    fn enter(&mut self, id: TxnAttemptId, stage: ResolutionStage) {
         let requests = self.inner.enter(id, stage);
         self.send(requests);
         self.end_if_done(id);
     }
 
     /// Sends a `Commit` to the prepared participants of a group that still misses votes, if they have not heard of all the others.
-    fn announce_votes(&mut self, id: AttemptId) {
+    fn announce_votes(&mut self, id: TxnAttemptId) {
         let has_new_votes = |it: &&mut AttemptResolution| {
             it.stage == ResolutionStage::Asking && it.votes(id) != it.announced
         };
@@ -421,7 +435,7 @@ impl ResolverTurn<'_> {
     }
 
     /// Takes in what a range knows of a participant.
-    fn told(&mut self, id: AttemptId, participant: usize, state: State) {
+    fn told(&mut self, id: TxnAttemptId, participant: usize, state: State) {
         let ending = self.inner.endings.get_mut(&id).expect("just seen");
         if id.is_group() && !ending.is_complete && !state.participants.is_empty() {
             // Votes count by the order of this list.
@@ -488,7 +502,7 @@ impl ResolverTurn<'_> {
     }
 
     /// Goes on when all requests of a stage are answered.
-    fn end_if_done(&mut self, id: AttemptId) {
+    fn end_if_done(&mut self, id: TxnAttemptId) {
         let Some(ending) = self.inner.endings.get_mut(&id) else {
             return;
         };

@@ -2,11 +2,11 @@
 
 use super::delivery::PendingRequest;
 use super::AttemptOutcome;
-use crate::txn::wire::{AttemptId, ParticipantAddress};
+use crate::txn::wire::{ParticipantAddress, TxnAttemptId};
 use bytes::Bytes;
 use rangekv_proto::internal::txn_reply::{state::Kind as ParticipantState, State};
 use rangekv_proto::internal::txn_request::{Abort, Commit, Forget, Kind, Probe};
-use rangekv_proto::Votes;
+use rangekv_proto::ParticipantVotes;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum ResolutionStage {
@@ -30,7 +30,7 @@ pub(super) struct AttemptResolution {
     pub is_awaited: bool,
     pub outcome: Option<AttemptOutcome>,
     /// The votes of a group that its prepared participants have been sent.
-    pub announced: Votes,
+    pub announced: ParticipantVotes,
     /// Requests of an earlier round no longer count. No two rounds have the same number, as an attempt may come here
     /// more than once.
     pub round: u64,
@@ -84,19 +84,19 @@ impl AttemptResolution {
     }
 
     /// Adds a participant, and returns the request that asks it.
-    pub fn add(&mut self, id: AttemptId, participant: ResolutionParticipant) -> PendingRequest {
+    pub fn add(&mut self, id: TxnAttemptId, participant: ResolutionParticipant) -> PendingRequest {
         self.participants.push(participant);
         self.request(id, self.participants.len() - 1)
     }
 
     /// A request to the participant at this position, which the current stage waits for.
-    pub fn request(&mut self, id: AttemptId, at: usize) -> PendingRequest {
+    pub fn request(&mut self, id: TxnAttemptId, at: usize) -> PendingRequest {
         self.open += 1;
         PendingRequest::new(id, self.round, at)
     }
 
     /// Whether the current stage has a message for the participant at this position.
-    pub fn is_told(&self, id: AttemptId, at: usize) -> bool {
+    pub fn is_told(&self, id: TxnAttemptId, at: usize) -> bool {
         let participant = &self.participants[at];
         let has_refused = participant.known == Some(ParticipantState::Refused);
         match self.stage {
@@ -110,7 +110,7 @@ impl AttemptResolution {
     pub fn message(&self, request: &PendingRequest) -> Option<Kind> {
         let participant = &self.participants[request.participant];
         let (address, lock_keys) = (participant.address.clone(), request.lock_keys.clone());
-        let Votes { prepared, refused } = self.votes(request.id);
+        let ParticipantVotes { prepared, refused } = self.votes(request.id);
         Some(match self.stage {
             ResolutionStage::Asking if prepared == 0 || participant.known.is_none() => {
                 Kind::Probe(Probe {
@@ -135,7 +135,7 @@ impl AttemptResolution {
     }
 
     /// Takes in the state of the participant at this position. Returns requests for the new participants that it names.
-    pub fn take_in(&mut self, id: AttemptId, at: usize, state: State) -> Vec<PendingRequest> {
+    pub fn take_in(&mut self, id: TxnAttemptId, at: usize, state: State) -> Vec<PendingRequest> {
         self.participants[at].known = Some(state.kind());
         self.participants[at].replies = state.replies.map(|it| it.replies);
         let mut requests = Vec::new();
@@ -156,8 +156,8 @@ impl AttemptResolution {
     }
 
     /// The known votes, if the attempt is a group.
-    pub fn votes(&self, id: AttemptId) -> Votes {
-        let mut votes = Votes::default();
+    pub fn votes(&self, id: TxnAttemptId) -> ParticipantVotes {
+        let mut votes = ParticipantVotes::default();
         let all = self.participants.iter().enumerate();
         for (at, participant) in all.take_while(|_| id.is_group() && self.is_complete) {
             match participant.known {
@@ -172,7 +172,7 @@ impl AttemptResolution {
     }
 
     /// What follows from the answers so far: the next stage, or nothing yet.
-    pub fn decide(&self, id: AttemptId) -> Option<ResolutionStage> {
+    pub fn decide(&self, id: TxnAttemptId) -> Option<ResolutionStage> {
         if id.is_group() {
             // The refusal of one participant says nothing of the others. A mark without the list names a head that was prepared, and
             // that has the list until all is resolved.

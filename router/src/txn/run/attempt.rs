@@ -5,7 +5,7 @@
 use super::speculative_runs::TriedCommand;
 use super::TxnIo;
 use crate::cache::{RequestTarget, Routes};
-use crate::txn::wire::{AttemptId, ParticipantAddress};
+use crate::txn::wire::{ParticipantAddress, TxnAttemptId};
 use crate::txn::SharedTxnState;
 use bytes::Bytes;
 use rangekv_proto::Route;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(super) struct TxnAttempt {
     /// `None` while the try holds nothing.
-    pub id: Option<AttemptId>,
+    pub id: Option<TxnAttemptId>,
     pub participants: Vec<Participant>,
     /// When the leaders are told to keep what they have reserved.
     pub stay_ms: u64,

@@ -1,9 +1,11 @@
 //! Handles a failed try of a transaction.
 
 use super::forwarding::FORWARDS_MAX;
-use super::offload::WorkSlot;
+use super::offload::TxnWorkSlot;
 use super::round::ParticipantCall;
-use super::{candidate, RunFlow, TxnFailure, TxnIo, TxnResult, TxnRun, TxnStage, UnroutedKey};
+use super::{
+    candidate, TxnControlFlow, TxnCoordinator, TxnFailure, TxnIo, TxnResult, TxnStage, UnroutedKey,
+};
 use crate::cache::{RequestTarget, LOST_CHECK_MS};
 use crate::dispatch::PROBE_TERM;
 use crate::retry::RouterError;
@@ -19,14 +21,14 @@ use std::sync::Arc;
 /// After so many failed tries, a batch goes on without the members that need a range without a leader.
 const DISTURBED_MAX: u32 = 4;
 
-impl TxnRun {
+impl TxnCoordinator {
     /// Asks who leads ranges, and for ranges that are not known at all.
-    pub(super) fn seek(&mut self, unknown: Vec<UnroutedKey>, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn seek(&mut self, unknown: Vec<UnroutedKey>, io: TxnIo<'_>) -> TxnControlFlow {
         // Nothing is prepared, and all begins anew when the leaders are known.
         self.release_attempt(io);
         let yields = self.holds_up_others() && self.retries.disturbed >= DISTURBED_MAX;
         if let Some((lock_key, _)) = unknown.first().filter(|_| yields) {
-            return RunFlow::End(Err(TxnFailure::Conflict(lock_key.clone())));
+            return TxnControlFlow::End(Err(TxnFailure::Conflict(lock_key.clone())));
         }
         let mut routes: Vec<Arc<Route>> = Vec::new();
         for (lock_key, route) in unknown {
@@ -40,7 +42,7 @@ impl TxnRun {
         let routes_changed = shared.cache.apply_routes(io.stores.local_routes());
         self.retries.disturbed += 1;
         if routes_changed || routes.is_empty() {
-            return RunFlow::Again(self.retries.pause(routes_changed));
+            return TxnControlFlow::Again(self.retries.pause(routes_changed));
         }
         self.stage = TxnStage::Seeking {
             routes_changed: false,
@@ -53,7 +55,7 @@ impl TxnRun {
             let body = self.read(Bytes::new());
             self.round.call(usize::MAX, place, Vec::new(), body, io);
         }
-        RunFlow::Wait
+        TxnControlFlow::Wait
     }
 
     /// A leader has not carried out a step or prepared a participant, and never will.
@@ -62,7 +64,7 @@ impl TxnRun {
         asked: RequestTarget,
         answer: Result<Answer, RequestError>,
         io: TxnIo<'_>,
-    ) -> RunFlow {
+    ) -> TxnControlFlow {
         match answer {
             Ok(Answer::Locked(lock_key)) => self.met(lock_key, None, io),
             Ok(Answer::Sequenced(it)) => self.met(it.lock_key, it.sequencer, io),
@@ -71,7 +73,7 @@ impl TxnRun {
                 self.shared.cache.suspect(&asked);
                 self.retries.after_loss(&why)
             }
-            Ok(_) => RunFlow::fail(RouterError::Invalid(
+            Ok(_) => TxnControlFlow::fail(RouterError::Invalid(
                 "a leader has given the answer to another question".into(),
             )),
             Err(error) => self.failed(asked, error, io),
@@ -79,7 +81,12 @@ impl TxnRun {
     }
 
     /// Another transaction holds a lock key. If that is a batch, `hint` names its sequencer.
-    fn met(&mut self, lock_key: Bytes, hint: Option<SequencerHint>, io: TxnIo<'_>) -> RunFlow {
+    fn met(
+        &mut self,
+        lock_key: Bytes,
+        hint: Option<SequencerHint>,
+        io: TxnIo<'_>,
+    ) -> TxnControlFlow {
         count(&self.shared.metrics.conflicts);
         self.note_conflicts(std::slice::from_ref(&lock_key), hint.as_ref(), io.now_ms);
         if let Some(batch) = &mut self.sequenced {
@@ -88,7 +95,7 @@ impl TxnRun {
         // A leader refuses to let it wait only if the holder is stuck.
         let is_stuck = matches!(self.stage, TxnStage::Reserving { .. });
         if self.profile.yields || is_stuck && self.sequenced.is_some() {
-            return RunFlow::End(Err(TxnFailure::Conflict(lock_key)));
+            return TxnControlFlow::End(Err(TxnFailure::Conflict(lock_key)));
         }
         if is_stuck {
             return self.retries.after_stuck_holder(lock_key, io.now_ms);
@@ -138,7 +145,7 @@ impl TxnRun {
         if let Some(name) = self.profile.name {
             self.shared.unpredictable.note(&name, io.now_ms);
         }
-        (self.profile, self.work) = (slower.profile(), WorkSlot(Some(slower)));
+        (self.profile, self.work) = (slower.profile(), TxnWorkSlot(Some(slower)));
         (self.retries.may_forward, self.retries.forwards) = (false, FORWARDS_MAX);
         self.retries.why = failure.clone();
         true
@@ -150,7 +157,7 @@ impl TxnRun {
         asked: RequestTarget,
         error: RequestError,
         io: TxnIo<'_>,
-    ) -> RunFlow {
+    ) -> TxnControlFlow {
         count(&self.shared.metrics.disturbed);
         let routes_changed = self.shared.cache.on_error(&asked, &error);
         let is_lost = wire::has_moved(&error);
@@ -172,16 +179,16 @@ impl TxnRun {
         &mut self,
         error: fn(String) -> RouterError,
         why: &str,
-    ) -> RunFlow {
+    ) -> TxnControlFlow {
         if !self.profile.is_read_only {
-            return RunFlow::fail(error(why.into()));
+            return TxnControlFlow::fail(error(why.into()));
         }
         self.retries.after_loss(why)
     }
 
     /// Goes on as if the connection had broken, if a call's store is silent or [deposed](RequestTarget::is_deposed). The stage's timer does not
     /// do for that: any leader that is at work puts it off.
-    pub(super) fn give_up_lost_call(&mut self, io: TxnIo<'_>) -> Option<RunFlow> {
+    pub(super) fn give_up_lost_call(&mut self, io: TxnIo<'_>) -> Option<TxnControlFlow> {
         if self.round.open == 0 || io.now_ms < self.round.check_ms {
             return None;
         }
@@ -209,9 +216,9 @@ impl TxnRun {
     }
 
     /// Some stores have not answered in time.
-    pub(super) fn silent(&mut self, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn silent(&mut self, io: TxnIo<'_>) -> TxnControlFlow {
         self.send_cancellations(io);
-        let mut flow = RunFlow::Wait;
+        let mut flow = TxnControlFlow::Wait;
         for place in self.round.close_all() {
             let error = RequestError::Unavailable("no answer in time".into());
             flow = self.failed(place, error, io);

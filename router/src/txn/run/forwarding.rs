@@ -6,13 +6,13 @@
 //! Invariant (forwarded-once): each id is sent once. A run goes on only if the sequencer has given the transaction back, or
 //! the leader of the address has refused it for good.
 
-use super::{RunFlow, TxnFailure, TxnIo, TxnRun, TxnStage};
+use super::{TxnControlFlow, TxnCoordinator, TxnFailure, TxnIo, TxnStage};
 use crate::bugs::{self, Bug};
 use crate::cache::RequestTarget;
 use crate::retry::RouterError;
 use crate::txn::expiring_set::hash;
-use crate::txn::way::TxnWay;
-use crate::txn::wire::AttemptId;
+use crate::txn::path_choice::TxnPath;
+use crate::txn::wire::TxnAttemptId;
 use crate::txn::work::WorkName;
 use crate::txn::{count, sequencer_hints, SharedTxnState};
 use bytes::Bytes;
@@ -37,7 +37,7 @@ const KEYS_MAX: usize = 128;
 /// A transaction at a sequencer. Leaders keep its idempotency record until this is dropped.
 pub(super) struct ForwardingGuard {
     shared: Arc<SharedTxnState>,
-    id: AttemptId,
+    id: TxnAttemptId,
     pub place: RequestTarget,
     anchor: Bytes,
     /// The hashes under which its hint was looked up.
@@ -51,7 +51,7 @@ impl Drop for ForwardingGuard {
     }
 }
 
-impl TxnRun {
+impl TxnCoordinator {
     /// Whether a sequencer may get the transaction, as far as that is known without encoding it.
     pub(super) fn may_be_forwarded(&self, io: TxnIo<'_>) -> bool {
         let is_unpredictable = |name: WorkName| self.shared.unpredictable.has(&name, io.now_ms);
@@ -61,8 +61,8 @@ impl TxnRun {
     }
 
     /// Sends the transaction to its sequencer if that is its way, before the try holds anything. `None`: it has to run here.
-    pub(super) fn forward(&mut self, way: TxnWay, io: TxnIo<'_>) -> Option<RunFlow> {
-        let forwarded = (way == TxnWay::Sequencer).then(|| self.work.for_sequencer())??;
+    pub(super) fn forward(&mut self, way: TxnPath, io: TxnIo<'_>) -> Option<TxnControlFlow> {
+        let forwarded = (way == TxnPath::Sequencer).then(|| self.work.for_sequencer())??;
         let (shared, name) = (self.shared.clone(), self.profile.name);
         let is_calm = |lock_key: &Bytes| !shared.conflicts.has(lock_key, io.now_ms);
         let mut lock_keys: Vec<&Bytes> =
@@ -115,7 +115,7 @@ impl TxnRun {
         self.timer_ms = io.now_ms + SILENCE_MS;
         let call = PeerCall::Sequencer(request.encode_to_vec().into());
         io.stores.call(place.store, call, io.sink, token);
-        Some(RunFlow::Wait)
+        Some(TxnControlFlow::Wait)
     }
 
     /// Takes in the sequencer's response.
@@ -124,13 +124,13 @@ impl TxnRun {
         asked: RequestTarget,
         response: Response,
         io: TxnIo<'_>,
-    ) -> RunFlow {
+    ) -> TxnControlFlow {
         let answer = match response.map(SequencerReply::decode) {
             Ok(Ok(answer)) => answer,
             Err(RequestError::AtWork) => {
                 self.timer_ms = io.now_ms + SILENCE_MS;
                 self.retries.extend(io.now_ms + SILENCE_MS);
-                return RunFlow::Wait;
+                return TxnControlFlow::Wait;
             }
             Err(error) if error.is_backpressure() => {
                 self.retries.may_forward = true;
@@ -167,10 +167,10 @@ impl TxnRun {
     }
 
     /// The sequencer is lost, or does not know the outcome: asks for the idempotency record.
-    pub(super) fn fence(&mut self, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn fence(&mut self, io: TxnIo<'_>) -> TxnControlFlow {
         self.suspect_sequencer(io);
         let TxnStage::Forwarded(sent) = std::mem::replace(&mut self.stage, TxnStage::Paused) else {
-            return RunFlow::Wait;
+            return TxnControlFlow::Wait;
         };
         if bugs::active(Bug::ForwardedTwice) {
             return self.returned();
@@ -189,7 +189,11 @@ impl TxnRun {
     }
 
     /// Leaves the queue of a lock key for the sequencer, if it can. The queue passes only one transaction at a time.
-    pub(super) fn rejoin_sequencer(&mut self, lock_key: Bytes, io: TxnIo<'_>) -> Option<RunFlow> {
+    pub(super) fn rejoin_sequencer(
+        &mut self,
+        lock_key: Bytes,
+        io: TxnIo<'_>,
+    ) -> Option<TxnControlFlow> {
         let may = matches!(self.stage, TxnStage::Reserving { since_ms, .. } if io.now_ms >= since_ms + ALONE_MS)
             && self.retries.forwards + 1 < FORWARDS_MAX;
         may.then(|| self.work.for_sequencer())??;
@@ -208,20 +212,20 @@ impl TxnRun {
     }
 
     /// The transaction has taken effect. Its idempotency record has no long reply.
-    pub(super) fn done_at_sequencer(&mut self, reply: Option<Bytes>) -> RunFlow {
+    pub(super) fn done_at_sequencer(&mut self, reply: Option<Bytes>) -> TxnControlFlow {
         count(&self.shared.metrics.committed);
         let why = "the store that ran the transaction was lost";
         match reply {
-            Some(reply) => RunFlow::End(Ok(reply)),
+            Some(reply) => TxnControlFlow::End(Ok(reply)),
             None => self.without_answer(RouterError::ReplyLost, why),
         }
     }
 
-    fn returned(&mut self) -> RunFlow {
+    fn returned(&mut self) -> TxnControlFlow {
         count(&self.shared.metrics.returned);
         if !matches!(self.retries.why, TxnFailure::Conflict(_)) {
             self.retries.why = TxnFailure::YIELDED;
         }
-        RunFlow::Again(0)
+        TxnControlFlow::Again(0)
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! The work is with that thread meanwhile. The run does nothing until it has it back.
 
-use super::{reply_memory, RunFlow, TxnIo, TxnRun, TxnStage};
+use super::{reply_memory, TxnControlFlow, TxnCoordinator, TxnIo, TxnStage};
 use crate::txn::work::{TxnNextStep, TxnWork};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::memory::guarded;
-use rangekv_proto::UserTag;
+use rangekv_proto::UserNameHash;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use std::sync::Arc;
 const LARGE_BYTES: usize = 1 << 20;
 
 /// The work, unless another thread has it.
-pub(super) struct WorkSlot(pub Option<Box<dyn TxnWork>>);
+pub(super) struct TxnWorkSlot(pub Option<Box<dyn TxnWork>>);
 
 /// The work when it is given back, and how it goes on; `None` if it has no memory for that.
 pub(super) type OffloadResult = Arc<Mutex<Option<(Box<dyn TxnWork>, Option<TxnNextStep>)>>>;
 
 const AWAY: &str = "nothing asks for the work while another thread has it";
 
-impl Deref for WorkSlot {
+impl Deref for TxnWorkSlot {
     type Target = dyn TxnWork;
 
     fn deref(&self) -> &(dyn TxnWork + 'static) {
@@ -30,20 +30,20 @@ impl Deref for WorkSlot {
     }
 }
 
-impl DerefMut for WorkSlot {
+impl DerefMut for TxnWorkSlot {
     fn deref_mut(&mut self) -> &mut (dyn TxnWork + 'static) {
         self.0.as_deref_mut().expect(AWAY)
     }
 }
 
-impl TxnRun {
+impl TxnCoordinator {
     /// Slow computations count towards the share of this user.
-    pub fn charge_to(&mut self, user: UserTag) {
+    pub fn charge_to(&mut self, user: UserNameHash) {
         self.user = user;
     }
 
     /// Lets the work go on with these replies.
-    pub(super) fn compute(&mut self, replies: Vec<Bytes>, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn compute(&mut self, replies: Vec<Bytes>, io: TxnIo<'_>) -> TxnControlFlow {
         if replies.iter().map(Bytes::len).sum::<usize>() > LARGE_BYTES {
             return self.offload_work(replies, io);
         }
@@ -61,14 +61,14 @@ impl TxnRun {
         guarded(guard, || self.work.next(replies, &self.routes.cache))
     }
 
-    fn go_on_with(&mut self, next: Option<TxnNextStep>, io: TxnIo<'_>) -> RunFlow {
+    fn go_on_with(&mut self, next: Option<TxnNextStep>, io: TxnIo<'_>) -> TxnControlFlow {
         match next {
             Some(next) => self.carry_out(next, io),
-            None => RunFlow::End(Err(reply_memory::no_memory())),
+            None => TxnControlFlow::End(Err(reply_memory::no_memory())),
         }
     }
 
-    pub(super) fn offload_work(&mut self, replies: Vec<Bytes>, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn offload_work(&mut self, replies: Vec<Bytes>, io: TxnIo<'_>) -> TxnControlFlow {
         let mut work = self.work.0.take().expect(AWAY);
         let token = self.round.begin(1, &self.shared);
         let (routes, sink) = (self.routes.cache.clone(), io.sink.clone());
@@ -82,18 +82,18 @@ impl TxnRun {
             sink.complete(token, Ok(Bytes::new()));
         };
         io.stores.offload(self.user, Box::new(job));
-        RunFlow::Wait
+        TxnControlFlow::Wait
     }
 
     /// Goes on if the other thread has given the work back.
-    pub(super) fn on_computed(&mut self, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn on_computed(&mut self, io: TxnIo<'_>) -> TxnControlFlow {
         let TxnStage::Computing(computed) = &self.stage else {
-            return RunFlow::Wait;
+            return TxnControlFlow::Wait;
         };
         let Some((work, next)) = computed.lock().take() else {
-            return RunFlow::Wait;
+            return TxnControlFlow::Wait;
         };
-        self.work = WorkSlot(Some(work));
+        self.work = TxnWorkSlot(Some(work));
         self.retries.note_progress(io.now_ms);
         self.go_on_with(next, io)
     }

@@ -2,7 +2,8 @@
 
 use super::round::ParticipantCall;
 use super::{
-    ParticipantCommands, ParticipantState, PendingRequest, TxnIo, TxnRun, TxnStage, UnroutedKey,
+    ParticipantCommands, ParticipantState, PendingRequest, TxnCoordinator, TxnIo, TxnStage,
+    UnroutedKey,
 };
 use crate::txn::wire;
 use crate::txn::work::{SubRequest, Vote};
@@ -13,7 +14,7 @@ use rangekv_proto::internal::txn_request::{
 use rangekv_proto::RequestBody;
 use std::collections::BTreeMap;
 
-impl TxnRun {
+impl TxnCoordinator {
     /// Begins a round, and returns the commands of each participant. Commands of an optimistic read are evaluated one by one. `Err`: ranges whose leaders are not
     /// known.
     pub(super) fn share(
@@ -107,7 +108,7 @@ impl TxnRun {
     pub(super) fn prepares(
         &mut self,
         mut shares: Vec<ParticipantCommands>,
-        fill: impl Fn(&TxnRun, &[usize], &mut Prepare),
+        fill: impl Fn(&TxnCoordinator, &[usize], &mut Prepare),
     ) -> Vec<PendingRequest> {
         let id = self.id();
         if let (Some(batch), [(participant, _)]) = (&self.sequenced, &shares[..]) {

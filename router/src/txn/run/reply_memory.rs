@@ -2,8 +2,8 @@
 //!
 //! Each range checks that its own reply fits into its store. Only the gateway sees the sum.
 
-use super::{RouterError, TxnFailure, TxnRun};
-use crate::stores::{Reservation, Stores};
+use super::{RouterError, TxnCoordinator, TxnFailure};
+use crate::stores::{Reservation, StoreSender};
 use rangekv_model::eval::REPLY_BYTES_MAX;
 use rangekv_model::memory::MemoryCheck;
 use rangekv_proto::reservation::{copies, overhead};
@@ -11,9 +11,13 @@ use rangekv_proto::reservation::{copies, overhead};
 /// Replies need no reservation while they have fewer bytes than this together.
 const FREE_BYTES: usize = 1 << 20;
 
-impl TxnRun {
+impl TxnCoordinator {
     /// Reserves memory for these keys until the run ends. Few keys need no reservation.
-    pub fn reserve_for_keys(&mut self, keys: usize, stores: &dyn Stores) -> Result<(), TxnFailure> {
+    pub fn reserve_for_keys(
+        &mut self,
+        keys: usize,
+        stores: &dyn StoreSender,
+    ) -> Result<(), TxnFailure> {
         if overhead::LOCKED_KEY * keys > FREE_BYTES {
             let why = format!("this node has too little memory for a transaction of {keys} keys");
             let reservation = stores.reserve_memory(overhead::LOCKED_KEY * keys);
@@ -42,7 +46,7 @@ pub(super) struct ReplyMemory {
 
 impl ReplyMemory {
     /// Takes in a reply of so many bytes.
-    pub fn add(&mut self, bytes: usize, stores: &dyn Stores) {
+    pub fn add(&mut self, bytes: usize, stores: &dyn StoreSender) {
         self.received_bytes += bytes;
         if self.received_bytes > FREE_BYTES && !self.is_exceeded {
             self.reservation = None;
@@ -54,7 +58,7 @@ impl ReplyMemory {
     }
 
     /// Decides on what the work makes of the replies.
-    pub fn guard(&mut self, stores: &dyn Stores) -> &MemoryCheck {
+    pub fn guard(&mut self, stores: &dyn StoreSender) -> &MemoryCheck {
         self.guard.get_or_insert_with(|| stores.memory_guard())
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: progress gives a try more time. A try that fails passes this time on only if it got further than all tries before it, or if
 //! it is among the first to end in a conflict. So a range without a leader ends the run at its deadline, however often the others answer.
 
-use super::{RunFlow, TxnFailure};
+use super::{TxnControlFlow, TxnFailure};
 use crate::cache::RequestTarget;
 use crate::retry::{
     backoff_ms, Backpressure, FailedAttempt, RetryAction, RetryPolicy, RouterError, IMMEDIATE_MAX,
@@ -105,15 +105,15 @@ impl RetryBudget {
     }
 
     /// Tries again after a leader or a sequencer was lost.
-    pub fn after_loss(&mut self, why: &str) -> RunFlow {
+    pub fn after_loss(&mut self, why: &str) -> TxnControlFlow {
         self.why = TxnFailure::Router(RouterError::Unavailable(why.into()));
         self.disturbed += 1;
-        RunFlow::Again(self.pause(true))
+        TxnControlFlow::Again(self.pause(true))
     }
 
     /// Tries again after another client has held this lock key, or else has written what was read; without a pause the first two times. The
     /// ranges have answered, so the time that the try has earned is passed on: a slow read must reach the try in which it locks its keys.
-    pub fn after_conflict(&mut self, lock_key: Option<Bytes>) -> RunFlow {
+    pub fn after_conflict(&mut self, lock_key: Option<Bytes>) -> TxnControlFlow {
         let failed = match lock_key {
             Some(_) => &mut self.conflicts,
             None => &mut self.repeats,
@@ -127,16 +127,16 @@ impl RetryBudget {
         if self.conflicts + self.repeats <= CONFLICTS_WITH_TIME_MAX {
             self.tries_until_ms = self.deadline_ms;
         }
-        RunFlow::Again(pause_ms)
+        TxnControlFlow::Again(pause_ms)
     }
 
     /// A leader has refused to let the transaction wait for this lock key any longer, because its holder is stuck.
-    pub fn after_stuck_holder(&mut self, lock_key: Bytes, now_ms: u64) -> RunFlow {
+    pub fn after_stuck_holder(&mut self, lock_key: Bytes, now_ms: u64) -> TxnControlFlow {
         (self.why, self.conflicts) = (TxnFailure::Conflict(lock_key), self.conflicts + 1);
         if now_ms + STUCK_PAUSE_MS >= self.first_deadline_ms {
-            return RunFlow::End(Err(self.why.clone()));
+            return TxnControlFlow::End(Err(self.why.clone()));
         }
-        RunFlow::Again(STUCK_PAUSE_MS)
+        TxnControlFlow::Again(STUCK_PAUSE_MS)
     }
 
     /// What follows a request that came back with an error. `routes_changed`: the routes have changed.
@@ -146,13 +146,13 @@ impl RetryBudget {
         error: &RequestError,
         routes_changed: bool,
         now_ms: u64,
-    ) -> RunFlow {
+    ) -> TxnControlFlow {
         match self.backpressure.pause_ms(&self.policy, error, now_ms) {
             Some(Ok(pause_ms)) => {
                 self.extend(now_ms + self.policy.at_work_ms);
-                return RunFlow::Again(pause_ms);
+                return TxnControlFlow::Again(pause_ms);
             }
-            Some(Err(error)) => return RunFlow::fail(error),
+            Some(Err(error)) => return TxnControlFlow::fail(error),
             None => {}
         }
         let is_busy = matches!(error, RequestError::Busy { .. });
@@ -168,10 +168,10 @@ impl RetryBudget {
             routes_changed,
         };
         match self.policy.next(error, &attempt, &mut self.at_once) {
-            RetryAction::GiveUp(error) => RunFlow::fail(error),
+            RetryAction::GiveUp(error) => TxnControlFlow::fail(error),
             RetryAction::RetryAt { when_ms, .. } => {
                 self.why = TxnFailure::Router(RouterError::Unavailable(error.to_string()));
-                RunFlow::Again(when_ms.saturating_sub(now_ms))
+                TxnControlFlow::Again(when_ms.saturating_sub(now_ms))
             }
         }
     }

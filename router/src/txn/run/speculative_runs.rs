@@ -3,7 +3,7 @@
 //! Invariant: when a speculative run is answered, each participant holds exactly its share of that speculative run, also if that is nothing
 //! (prepare-what-was-run).
 
-use super::{PendingRequest, RunFlow, TxnIo, TxnRun, TxnStage};
+use super::{PendingRequest, TxnControlFlow, TxnCoordinator, TxnIo, TxnStage};
 use crate::txn::count;
 use crate::txn::work::{SubRequest, Vote};
 use bytes::Bytes;
@@ -18,14 +18,14 @@ pub(super) struct TriedCommand {
     vote: Vote,
 }
 
-impl TxnRun {
+impl TxnCoordinator {
     /// Sends each range what has changed of its commands.
     pub(super) fn speculative_run(
         &mut self,
         sub_requests: &[SubRequest],
         dry: &[bool],
         io: TxnIo<'_>,
-    ) -> RunFlow {
+    ) -> TxnControlFlow {
         let shares = match self.share(sub_requests, false) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
@@ -99,9 +99,9 @@ impl TxnRun {
     }
 
     /// Goes on when all participants have answered.
-    pub(super) fn go_on_after_speculative_run(&mut self, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn go_on_after_speculative_run(&mut self, io: TxnIo<'_>) -> TxnControlFlow {
         if self.round.open > 0 {
-            return RunFlow::Wait;
+            return TxnControlFlow::Wait;
         }
         self.retries.note_progress(io.now_ms);
         let votes = std::mem::take(&mut self.round.replies);
@@ -115,7 +115,7 @@ impl TxnRun {
         &mut self,
         idempotency_records: &[IdempotencyRecord],
         io: TxnIo<'_>,
-    ) -> RunFlow {
+    ) -> TxnControlFlow {
         let anchor = self.sequenced.as_ref().map(|it| it.anchor.clone());
         let route = anchor.as_ref().and_then(|it| self.routes.cache.lookup(it));
         // Only wrong predictions have led there. Nothing depends on what was read.

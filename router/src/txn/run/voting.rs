@@ -3,7 +3,10 @@
 //! Invariant: the client hears of a commit only if all participants are prepared (committed-means-all). If a vote is missing, the
 //! [lock resolver](crate::txn::lock_resolver) asks for it.
 
-use super::{reply_memory, ForwardingGuard, ParticipantState, RunFlow, TxnIo, TxnRun, TxnStage};
+use super::{
+    reply_memory, ForwardingGuard, ParticipantState, TxnControlFlow, TxnCoordinator, TxnIo,
+    TxnStage,
+};
 use crate::retry::RouterError;
 use crate::txn::count;
 use crate::txn::lock_resolver::{AttemptOutcome, MARKS_KEPT_MS, POLL_MS};
@@ -18,26 +21,26 @@ const VOTES_MS: u64 = 1_000;
 
 /// The times of a vote.
 #[derive(Clone, Copy)]
-pub(super) struct VoteTimes {
+pub(super) struct VoteDeadline {
     /// When the transaction was sent.
     pub asked_ms: u64,
     /// When the client is told that the outcome is unknown.
     pub until_ms: u64,
 }
 
-impl TxnRun {
+impl TxnCoordinator {
     /// Prepares all participants. `fill` adds a participant's share of `sub_requests` to its `Prepare`.
     pub(super) fn vote(
         &mut self,
         sub_requests: &[SubRequest],
         io: TxnIo<'_>,
-        fill: impl Fn(&TxnRun, &[usize], &mut Prepare),
-    ) -> RunFlow {
+        fill: impl Fn(&TxnCoordinator, &[usize], &mut Prepare),
+    ) -> TxnControlFlow {
         let shares = match self.share(sub_requests, false) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
         };
-        let times = VoteTimes {
+        let times = VoteDeadline {
             asked_ms: io.now_ms,
             until_ms: self.retries.deadline_ms.max(io.now_ms + VOTES_MS),
         };
@@ -48,11 +51,11 @@ impl TxnRun {
     /// Takes in a participant's response to its `Prepare`.
     pub(super) fn voted(
         &mut self,
-        times: VoteTimes,
+        times: VoteDeadline,
         call: usize,
         response: Response,
         io: TxnIo<'_>,
-    ) -> RunFlow {
+    ) -> TxnControlFlow {
         let participant = &mut self.attempt.participants[self.round.calls[call].participant];
         match wire::answer(response) {
             Ok(Answer::Yes(answer)) => {
@@ -79,10 +82,10 @@ impl TxnRun {
     }
 
     /// Decides the try, unless votes may still come.
-    pub(super) fn count_votes(&mut self, times: VoteTimes, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn count_votes(&mut self, times: VoteDeadline, io: TxnIo<'_>) -> TxnControlFlow {
         let is_refused = self.attempt.has(ParticipantState::has_failed);
         if self.round.open > 0 && (!is_refused || self.profile.wants_all_votes) {
-            return RunFlow::Wait;
+            return TxnControlFlow::Wait;
         }
         if is_refused {
             self.release_attempt(io);
@@ -106,37 +109,39 @@ impl TxnRun {
         asked_ms: u64,
         forwarding: Option<ForwardingGuard>,
         io: TxnIo<'_>,
-    ) -> RunFlow {
+    ) -> TxnControlFlow {
         let id = self.id();
         let until_ms = self.retries.deadline_ms.max(io.now_ms + VOTES_MS);
         self.shared.lock_resolver.settle(id, addresses, io);
-        self.stage = TxnStage::Settling(VoteTimes { asked_ms, until_ms }, forwarding);
+        self.stage = TxnStage::Settling(VoteDeadline { asked_ms, until_ms }, forwarding);
         self.timer_ms = io.now_ms + POLL_MS;
-        RunFlow::Wait
+        TxnControlFlow::Wait
     }
 
     /// Answers the client: the transaction has taken effect.
-    pub(super) fn committed(&mut self, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn committed(&mut self, io: TxnIo<'_>) -> TxnControlFlow {
         self.count_own(&self.shared.metrics.committed);
         self.attempt.participants.clear();
         let replies = self.round.take_replies();
         let is_lost = replies.is_none() && !self.reply_memory.is_exceeded;
         match replies.and_then(|replies| self.compute_here(replies, io)) {
-            Some(TxnNextStep::Reply(reply)) => RunFlow::End(Ok(reply)),
+            Some(TxnNextStep::Reply(reply)) => TxnControlFlow::End(Ok(reply)),
             Some(next) => unreachable!("after its commit, a transaction goes on: {next:?}"),
             None => match self.work.without_replies() {
-                Some(reply) => RunFlow::End(Ok(reply)),
+                Some(reply) => TxnControlFlow::End(Ok(reply)),
                 None if is_lost => self.without_answer(RouterError::ReplyLost, "a leader was lost"),
-                None if self.profile.is_read_only => RunFlow::End(Err(reply_memory::no_memory())),
+                None if self.profile.is_read_only => {
+                    TxnControlFlow::End(Err(reply_memory::no_memory()))
+                }
                 None => {
                     let why = "this node has too little memory for it";
-                    RunFlow::fail(RouterError::ReplyLost(why.into()))
+                    TxnControlFlow::fail(RouterError::ReplyLost(why.into()))
                 }
             },
         }
     }
 
-    pub(super) fn refused(&mut self, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn refused(&mut self, io: TxnIo<'_>) -> TxnControlFlow {
         let votes = std::mem::take(&mut self.round.replies);
         let next = self.work.refused(votes);
         if matches!(next, TxnNextStep::Reply(_)) {
@@ -146,7 +151,7 @@ impl TxnRun {
     }
 
     /// Looks whether the lock resolver knows the outcome.
-    pub(super) fn settled(&mut self, times: VoteTimes, io: TxnIo<'_>) -> RunFlow {
+    pub(super) fn settled(&mut self, times: VoteDeadline, io: TxnIo<'_>) -> TxnControlFlow {
         let id = self.id();
         match self.shared.lock_resolver.take_outcome(id) {
             Some(AttemptOutcome::Committed(replies))
@@ -180,13 +185,13 @@ impl TxnRun {
             }
             None => {
                 self.timer_ms = io.now_ms + POLL_MS;
-                RunFlow::Wait
+                TxnControlFlow::Wait
             }
         }
     }
 
     /// Ends a write whose outcome is unknown. A read is tried again instead.
-    fn unknown(&mut self, why: &str) -> RunFlow {
+    fn unknown(&mut self, why: &str) -> TxnControlFlow {
         if !self.profile.is_read_only {
             self.count_own(&self.shared.metrics.unknown);
         }

@@ -25,15 +25,15 @@ use crate::session::pipeline::{CommandStage, PendingCommand};
 use crate::session::recent_pushes::PushLocation;
 use crate::session::{LastWrite, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::blocking::pops;
 use rangekv_model_redis::internal::InternalCommand;
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::script;
 use rangekv_model_redis::table::action::RouterAction;
-use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{self, CommandFlags};
 use rangekv_proto::RangeId;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::run::TxnResult;
 use rangekv_router::txn::work::{TxnWork, WorkName};
 use rangekv_router::txn::TxnFailure;
@@ -60,7 +60,7 @@ impl PipelineBatch {
         session: &mut Session,
         first: u64,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<CommandStage> {
         let may_batch = session.frontend.config.orders_pipelines
             && session.calls.is_idle()

@@ -8,7 +8,7 @@
 //! faster than the clients that this write has woken. Clients that wait for the same keys [share their requests](super::wait_queue).
 //!
 //! A leader keeps its waiters in memory only. If it stops leading, it refuses their requests. If it dies, they time out.
-//! In both cases the wait's [`TxnRun`] asks the new leader, which answers at once if there is something to take. So a write
+//! In both cases the wait's [`TxnCoordinator`] asks the new leader, which answers at once if there is something to take. So a write
 //! during a leader change is not missed.
 //!
 //! As in Redis, a command that waits does not mind a key of another type. It gets `WRONGTYPE` only if there is something to
@@ -17,7 +17,7 @@
 use super::wait_queue::WaitTicket;
 use super::{blocking_read, gather, CommandJob, JobContext, JobInput, JobStep};
 use crate::cross_range::CrossRangeWait;
-use crate::session::commands::clients::{BlockedGuard, Client, UnblockMode};
+use crate::session::commands::clients::{BlockedGuard, ClientHandle, UnblockMode};
 use crate::session::pipeline::{
     CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
 };
@@ -25,13 +25,13 @@ use crate::session::recent_pushes::PushLocation;
 use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
-use rangekv_model_redis::answer::ReplyCategory;
 use rangekv_model_redis::blocking::{self, kind_of, may_block, sources};
-use rangekv_model_redis::internal::records;
+use rangekv_model_redis::internal::raw_reads;
 use rangekv_model_redis::layout::value::ValueKind;
+use rangekv_model_redis::range_answer::ReplyCategory;
 use rangekv_model_redis::reply;
 use rangekv_router::txn::run::TxnResult;
-use rangekv_router::txn::TxnRun;
+use rangekv_router::txn::TxnCoordinator;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ pub(crate) struct BlockedWait {
     /// A try has found nothing. Only then may the wait end with that reply.
     has_tried: bool,
     /// `None` until the leaders are asked.
-    run: Option<TxnRun>,
+    run: Option<TxnCoordinator>,
     /// How a watcher's run has ended, while no client may try. The leaders are not asked again meanwhile.
     deferred: Option<TxnResult>,
     /// When there is something to do. It ends a run, even if leaders that are at work have given that more time.
@@ -124,7 +124,7 @@ impl BlockedWait {
         }
         let keys = sources(spec, db, &command.args);
         let is_valid = |args: &[Bytes]| {
-            let reply = records::evaluate_over(&BTreeMap::new(), protocol, db, args);
+            let reply = raw_reads::evaluate_over(&BTreeMap::new(), protocol, db, args);
             ReplyCategory::of(&reply) == ReplyCategory::Nothing
         };
         let is_own = |write: &LastWrite| match &write.pushed {
@@ -153,7 +153,7 @@ impl BlockedWait {
     /// Lets a command wait, after a try with this reply or before its first. Its timeout runs from its first wait.
     pub(crate) fn start(
         command: &mut PendingCommand,
-        client: &Arc<Client>,
+        client: &Arc<ClientHandle>,
         reply: Option<&[u8]>,
         now_ms: u64,
     ) -> CommandStage {
@@ -195,7 +195,7 @@ impl BlockedWait {
         let wait = CrossRangeWait::new(keys, kind_of(spec), transactions.next_id(), waited_ms);
         let wait = blocking_read::for_entries(wait, spec, args);
         self.timer_ms = blocking_read::next_try_ms(args, cx.now_ms).min(self.until_ms);
-        let run = TxnRun::new(transactions, Box::new(wait), self.timer_ms);
+        let run = TxnCoordinator::new(transactions, Box::new(wait), self.timer_ms);
         self.run.insert(run).begin(cx.io())
     }
 
@@ -281,7 +281,10 @@ impl CommandJob for BlockedWait {
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
-        let of_run = self.run.as_ref().map_or(u64::MAX, TxnRun::next_timer);
+        let of_run = self
+            .run
+            .as_ref()
+            .map_or(u64::MAX, TxnCoordinator::next_timer);
         Some(self.timer_ms.min(of_run))
     }
 

@@ -7,7 +7,7 @@ use super::JobStep;
 use crate::cross_range::CrossRangeWait;
 use crate::reply as parse;
 use bytes::Bytes;
-use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{CommandGroup, CommandSpec};
 use rangekv_model_redis::types::stream::blocking_read::BlockingReadArgs;
 

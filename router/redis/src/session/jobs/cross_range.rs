@@ -7,28 +7,30 @@
 use super::batch::PipelineBatch;
 use super::independent::SubRequests;
 use super::{blocking_read, CommandJob, JobContext, JobInput, JobStep};
-use crate::cross_range::{member, CrossRangeCommands, KeyPosition, PositionsRead, TxnOrigin};
+use crate::cross_range::{
+    member, CrossRangeCommands, KeyVersionKind, KeyVersionsRead, TxnEvalInputs,
+};
 use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand, StartCondition};
 use crate::session::{router_error, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::RangeAnswer;
-use rangekv_model_redis::codec::DecodedCommand;
+use rangekv_model_redis::command_codec::DecodedCommand;
 use rangekv_model_redis::events::EventClasses;
 use rangekv_model_redis::layout::keys::Database;
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::table::action::{RouterAction, TransactionCommand};
-use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{self, CommandGroup, CommandScope, CommandSpec};
 use rangekv_model_redis::{exec, reply};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::batch::TxnBatch;
+use rangekv_router::txn::path_choice::{AttemptStrategy, TxnPath, TxnPathInputs};
 use rangekv_router::txn::run::{TxnIo, TxnResult};
-use rangekv_router::txn::way::{AttemptCase, TxnFacts, TxnWay};
 use rangekv_router::txn::work::{TxnWork, WorkName};
-use rangekv_router::txn::{TxnFailure, TxnRun};
+use rangekv_router::txn::{TxnCoordinator, TxnFailure};
 
 /// The job of a command, or of pipelined commands, with a transaction across ranges of their own.
 pub(crate) struct CrossRangeJob {
-    run: TxnRun,
+    run: TxnCoordinator,
     pipeline: Option<PipelineBatch>,
 }
 
@@ -41,7 +43,7 @@ impl CrossRangeJob {
         deadline_ms: u64,
         pipeline: Option<PipelineBatch>,
     ) -> Self {
-        let mut run = TxnRun::new(session.frontend.transactions.clone(), work, deadline_ms);
+        let mut run = TxnCoordinator::new(session.frontend.transactions.clone(), work, deadline_ms);
         run.trace(session.calls.mark(number));
         run.charge_to(session.login.tag);
         CrossRangeJob { run, pipeline }
@@ -53,7 +55,7 @@ impl CrossRangeJob {
         command: &PendingCommand,
         keys: Vec<Bytes>,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         let (spec, args) = (command.spec, &command.args);
         // A pattern, a script or a keyspace scan may use more keys.
@@ -143,9 +145,13 @@ fn work(
     let commands = if is_exec(spec) {
         CrossRangeCommands::exec(frontend, protocol, args, origin)?
     } else if spec.action == RouterAction::Multi(TransactionCommand::Watch) {
-        return Some(Box::new(PositionsRead::new(KeyPosition::Stamp, db, keys)));
+        return Some(Box::new(KeyVersionsRead::new(
+            KeyVersionKind::Stamp,
+            db,
+            keys,
+        )));
     } else if blocking_read::has_open_end(spec, args) {
-        let ends = PositionsRead::new(KeyPosition::StreamEnd, db, keys);
+        let ends = KeyVersionsRead::new(KeyVersionKind::StreamEnd, db, keys);
         return Some(Box::new(ends));
     } else {
         CrossRangeCommands::one(frontend, protocol, db, spec, args.clone(), origin)
@@ -162,11 +168,11 @@ pub(super) fn own_work(
     commands: CrossRangeCommands,
     is_predictable: bool,
 ) -> Box<dyn TxnWork> {
-    let facts = TxnFacts {
+    let facts = TxnPathInputs {
         is_predictable,
-        ..TxnFacts::default()
+        ..TxnPathInputs::default()
     };
-    if facts.way() != TxnWay::OwnAttempt(AttemptCase::Speculative) {
+    if facts.way() != TxnPath::OwnAttempt(AttemptStrategy::Speculative) {
         return Box::new(commands);
     }
     let transactions = session.frontend.transactions.clone();
@@ -198,9 +204,9 @@ fn is_split(session: &Session, db: Database) -> bool {
 }
 
 /// What the transaction of the command with this number is given.
-pub(super) fn origin(session: &Session, number: u64) -> TxnOrigin {
+pub(super) fn origin(session: &Session, number: u64) -> TxnEvalInputs {
     let subscriptions = &session.frontend.pubsub.peer_subscriptions;
-    TxnOrigin {
+    TxnEvalInputs {
         unix_us: session.frontend.node.unix_micros(),
         seed: session.seed.wrapping_mul(number | 1),
         author: session.tracking.author().unwrap_or(0),

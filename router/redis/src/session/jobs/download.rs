@@ -20,14 +20,14 @@ use crate::session::pipeline::{
 };
 use crate::session::{router_error, Config, Session};
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::answer::RangeAnswer;
-use rangekv_model_redis::codec::{encode_slices, Protocol};
+use rangekv_model_redis::command_codec::{encode_slices, RespVersion};
 use rangekv_model_redis::internal::download::{self, DownloadReply};
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_model_redis::layout::text::CHUNK_BYTES;
+use rangekv_model_redis::layout::strings::CHUNK_BYTES;
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::reply;
-use rangekv_proto::reservation::{FixedPool, Reservation};
+use rangekv_proto::reservation::{FixedMemoryPool, Reservation};
 use rangekv_router::retry::RouterError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ const OVERTAKEN: &str = "TRYAGAIN the string is long, and was written while comm
 /// The strings that a frontend fetches in chunks.
 pub(crate) struct DownloadBudget {
     /// Bytes of the strings that are under way.
-    pool: Arc<FixedPool>,
+    pool: Arc<FixedMemoryPool>,
     /// Limits for `\0GET`: if no command follows, and otherwise.
     whole_max: [[u8; 4]; 2],
 }
@@ -56,14 +56,9 @@ impl DownloadBudget {
     pub fn new(config: &Config) -> Self {
         let (short, large) = (config.limits.large_bytes_min, config.whole_reply_bytes_max);
         DownloadBudget {
-            pool: FixedPool::new(config.downloads_bytes_max),
+            pool: FixedMemoryPool::new(config.downloads_bytes_max),
             whole_max: [short, large.max(short)].map(download::whole_max),
         }
-    }
-
-    /// Reserves memory for a string, if there is enough. A single string always gets its reservation.
-    fn reserve(&self, bytes: usize) -> Option<Reservation> {
-        Reservation::of(self.pool.clone(), bytes)
     }
 }
 
@@ -146,7 +141,9 @@ impl StringDownload {
         let (frontend, now_ms) = (cx.frontend, cx.now_ms);
         let deadline_ms = now_ms + frontend.config.deadline_ms;
         if self.reservation.is_none() {
-            self.reservation = frontend.downloading.reserve(self.length as usize);
+            // A single string always gets its reservation.
+            let pool = frontend.downloading.pool.clone();
+            self.reservation = Reservation::of(pool, self.length as usize);
         }
         if self.reservation.is_none() {
             if now_ms >= *self.deadline_ms.get_or_insert(deadline_ms) {
@@ -304,7 +301,7 @@ impl Session {
     /// `GET`, as it is sent to a range.
     pub(crate) fn get_command(
         &mut self,
-        protocol: Protocol,
+        protocol: RespVersion,
         db: Database,
         key: &[u8],
         reads_alone: bool,

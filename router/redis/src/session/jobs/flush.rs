@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 const PAGES_MAX: usize = 64;
 
 /// A `FLUSHDB` or `FLUSHALL` in progress.
+#[derive(Default)]
 pub(crate) struct FlushJob {
     /// The command's name.
     name: &'static str,
@@ -44,10 +45,7 @@ impl FlushJob {
             name: scan.name(),
             may_ask: true,
             due: [scan].into(),
-            asked: BTreeMap::new(),
-            calls: 0,
-            may_have_removed: false,
-            failure: None,
+            ..FlushJob::default()
         }
     }
 
@@ -148,7 +146,7 @@ impl CommandJob for FlushJob {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rangekv_model_redis::codec::Protocol;
+    use rangekv_model_redis::command_codec::RespVersion;
     use rangekv_model_redis::layout::keys::Database;
     use rangekv_model_redis::table::spec;
     use rangekv_router::dispatch::CallId;
@@ -161,7 +159,8 @@ mod tests {
         let args = [Bytes::from("FLUSHALL")];
         let spec = spec::lookup(&args[0]).unwrap();
         let scan = || {
-            KeyspaceScan::in_transaction(spec, &args, Database::new(0), Protocol::Resp2, 0).unwrap()
+            KeyspaceScan::in_transaction(spec, &args, Database::new(0), RespVersion::Resp2, 0)
+                .unwrap()
         };
         let mut flush = FlushJob::new(scan());
         flush.asked.extend([(1, scan()), (2, scan())]);
@@ -189,7 +188,7 @@ mod tests {
             let args = [Bytes::from(name)];
             let spec = spec::lookup(&args[0]).unwrap();
             let mut scan =
-                KeyspaceScan::in_transaction(spec, &args, db, Protocol::Resp2, 0).unwrap();
+                KeyspaceScan::in_transaction(spec, &args, db, RespVersion::Resp2, 0).unwrap();
             assert_eq!(*scan.at(), span.start);
             assert!(scan.split_off(&span.end).is_none());
             assert_eq!(scan.split_off(&db.span().end).is_some(), name == "FLUSHALL");

@@ -5,13 +5,14 @@
 //! The sub-commands are steps of a transaction across ranges ([`crate::cross_range`]), which makes the command atomic.
 
 use crate::reply as parse;
+use crate::session::commands::array_of;
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::internal::records;
+use rangekv_model_redis::internal::raw_reads;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::reply::{self, ReplyWriter};
-use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::reply;
+use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_proto::Route;
 use rangekv_router::cache::Routes;
@@ -36,7 +37,7 @@ pub(crate) enum ReplyMerge {
 pub(crate) struct ScatterGatherJob {
     merge: ReplyMerge,
     db: Database,
-    protocol: Protocol,
+    protocol: RespVersion,
     /// The command as the client sent it.
     args: Vec<Bytes>,
     /// Positions of its keys among the arguments.
@@ -113,7 +114,7 @@ impl ScatterGatherJob {
         merge: ReplyMerge,
         spec: &CommandSpec,
         db: Database,
-        protocol: Protocol,
+        protocol: RespVersion,
         args: Vec<Bytes>,
     ) -> Self {
         let positions = spec::keys(spec, &args).collect();
@@ -136,7 +137,7 @@ impl ScatterGatherJob {
         let args: Vec<Bytes> = match self.merge {
             // A sub-command of LCS has one key. LCS is not split if one range holds both keys.
             ReplyMerge::Lcs => vec!["GET".into(), arg(self.positions[of[0] as usize])],
-            ReplyMerge::Records => records::arguments(&self.args[0], keys.map(arg)),
+            ReplyMerge::Records => raw_reads::arguments(&self.args[0], keys.map(arg)),
             ReplyMerge::Array | ReplyMerge::Sum => {
                 // The path of `JSON.MGET` follows its keys.
                 let rest = self.positions.last().map_or(1, |at| at + 1)..self.args.len();
@@ -180,31 +181,28 @@ impl ScatterGatherJob {
             }
             ReplyMerge::Array => {
                 let mut elements = vec![Bytes::new(); self.positions.len()];
-                let mut bytes = 16;
                 for part in &self.parts {
-                    let reply = part.reply.as_ref()?;
-                    let of_sub_command = parse::array(reply)?;
+                    let of_sub_command = parse::array(part.reply.as_ref()?)?;
                     if of_sub_command.len() != part.of.len() {
                         return None;
                     }
-                    bytes += reply.len();
                     for (i, element) in part.of.iter().zip(of_sub_command) {
                         elements[*i as usize] = element;
                     }
                 }
-                let mut reply = ReplyWriter::with_capacity(self.protocol, bytes);
-                reply.array(elements.len());
-                for element in &elements {
-                    reply.raw(element);
-                }
-                Some(reply.finish())
+                Some(array_of(self.protocol, &elements))
             }
             ReplyMerge::Records => {
                 let (mut all, db) = (BTreeMap::new(), self.db);
                 for part in &self.parts {
                     take_records(&mut all, part.reply.as_ref()?)?;
                 }
-                Some(records::evaluate_over(&all, self.protocol, db, &self.args))
+                Some(raw_reads::evaluate_over(
+                    &all,
+                    self.protocol,
+                    db,
+                    &self.args,
+                ))
             }
             ReplyMerge::Lcs => {
                 let mut values = [Bytes::new(), Bytes::new()];

@@ -8,30 +8,30 @@ use super::cross_range::{is_exec, origin};
 use super::{CommandJob, JobContext, JobInput, JobStep};
 use crate::cross_range::execution::{unreadable, CommandExecution, ExecutionStep};
 use crate::cross_range::member;
+use crate::session::commands::array_of;
 use crate::session::pipeline::{CommandStage, PendingCommand};
 use crate::session::{router_error, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::RangeAnswer;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::exec;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::reply::ReplyWriter;
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::table::action::RouterAction;
-use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{self, CommandFlags, CommandSpec};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::retry::RouterError;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::trace::TracedCalls;
 use rangekv_router::txn::group_commit::{self, GroupTicket, LOCK_KEYS_MAX};
+use rangekv_router::txn::path_choice::{TxnPath, TxnPathInputs};
 use rangekv_router::txn::snapshot_read::{SnapshotRead, SnapshotReplies};
-use rangekv_router::txn::way::{TxnFacts, TxnWay};
 use rangekv_router::txn::work::SubRequest;
 use rangekv_router::txn::TxnFailure;
 
 /// The job of commands over several ranges that need no replies of each other, such as `MGET` and `MSET`.
-pub(crate) struct IndependentJob {
+pub(crate) struct IndependentTxnJob {
     access: IndependentMode,
     commands: Vec<CommandDivision>,
     is_pipeline: bool,
@@ -51,19 +51,19 @@ enum CommandDivision {
 
 /// The facts about a request that begins with this command, before its keys are looked at. It counts as independent until
 /// [`SubRequests::add`] finds a command that is not.
-pub(super) fn facts(session: &Session, first: &PendingCommand) -> TxnFacts {
-    TxnFacts {
+pub(super) fn facts(session: &Session, first: &PendingCommand) -> TxnPathInputs {
+    TxnPathInputs {
         // A leader knows one author for a whole attempt.
         is_independent: session.tracking.author().is_none(),
         has_failed: first.state.is_some(),
-        ..TxnFacts::default()
+        ..TxnPathInputs::default()
     }
 }
 
 /// Commands on their way to becoming a job.
 #[derive(Default)]
 pub(crate) struct SubRequests {
-    facts: TxnFacts,
+    facts: TxnPathInputs,
     sub_requests: Vec<SubRequest>,
     commands: Vec<CommandDivision>,
     lock_keys: usize,
@@ -72,8 +72,8 @@ pub(crate) struct SubRequests {
 
 impl SubRequests {
     /// Without commands; `None` if even independent commands take another way with these facts.
-    pub fn new(facts: TxnFacts) -> Option<SubRequests> {
-        let may = matches!(facts.way(), TxnWay::SnapshotRead | TxnWay::GroupCommit);
+    pub fn new(facts: TxnPathInputs) -> Option<SubRequests> {
+        let may = matches!(facts.way(), TxnPath::SnapshotRead | TxnPath::GroupCommit);
         may.then(|| SubRequests {
             facts,
             ..SubRequests::default()
@@ -92,7 +92,7 @@ impl SubRequests {
             return None;
         }
         let is_contended = |key: &Bytes| session.frontend.transactions.conflicts.has(key, now_ms);
-        let mut all = SubRequests::new(TxnFacts {
+        let mut all = SubRequests::new(TxnPathInputs {
             is_contended: !spec.is_readonly() && keys.iter().any(is_contended),
             ..facts(session, command)
         })?;
@@ -114,7 +114,7 @@ impl SubRequests {
     pub fn add(
         &mut self,
         session: &Session,
-        (protocol, db): (Protocol, Database),
+        (protocol, db): (RespVersion, Database),
         spec: &'static CommandSpec,
         args: &[Bytes],
         keys: &[Bytes],
@@ -168,7 +168,7 @@ impl SubRequests {
         session: &mut Session,
         number: u64,
         is_pipeline: bool,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<CommandStage> {
         let (mut facts, sub_requests) = (self.facts, self.sub_requests);
         let mark = session.calls.mark(number);
@@ -184,10 +184,10 @@ impl SubRequests {
         facts.is_read_only = !sub_requests.iter().any(SubRequest::writes);
         let (evaluator, routes) = (EvaluatorId::REDIS, session.calls.routes());
         let access = match facts.way() {
-            TxnWay::SnapshotRead => {
+            TxnPath::SnapshotRead => {
                 IndependentMode::Read(SnapshotRead::new(evaluator, sub_requests, routes, stores)?)
             }
-            TxnWay::GroupCommit => {
+            TxnPath::GroupCommit => {
                 let member = group_commit::IndependentTxn {
                     evaluator,
                     sub_requests,
@@ -197,9 +197,9 @@ impl SubRequests {
                 };
                 IndependentMode::Write(member.join(&session.frontend.transactions, &session.sink)?)
             }
-            TxnWay::Sequencer | TxnWay::OwnAttempt(_) => return None,
+            TxnPath::Sequencer | TxnPath::OwnAttempt(_) => return None,
         };
-        Some(CommandStage::running(IndependentJob {
+        Some(CommandStage::running(IndependentTxnJob {
             access,
             commands: self.commands,
             is_pipeline,
@@ -207,7 +207,7 @@ impl SubRequests {
     }
 }
 
-impl IndependentJob {
+impl IndependentTxnJob {
     fn step(&mut self, ended: Option<SnapshotReplies>, cx: &mut JobContext<'_>) -> JobStep {
         let replies = match ended {
             None => return JobStep::Running,
@@ -227,18 +227,12 @@ impl IndependentJob {
         if self.is_pipeline {
             return JobStep::Replies(replies);
         }
-        JobStep::Evaluated(RangeAnswer::Done(
-            match replies.into_iter().collect::<Result<Vec<Bytes>, _>>() {
-                Err(error) => router_error(&error),
-                Ok(replies) if is_exec(cx.command.spec) => {
-                    let mut all = ReplyWriter::new(cx.command.context.protocol);
-                    all.array(replies.len());
-                    replies.iter().for_each(|reply| _ = all.raw(reply));
-                    all.finish()
-                }
-                Ok(mut replies) => replies.swap_remove(0),
-            },
-        ))
+        let reply = match replies.into_iter().collect::<Result<Vec<Bytes>, _>>() {
+            Err(error) => router_error(&error),
+            Ok(all) if is_exec(cx.command.spec) => array_of(cx.command.context.protocol, &all),
+            Ok(mut all) => all.swap_remove(0),
+        };
+        JobStep::Evaluated(RangeAnswer::Done(reply))
     }
 
     /// The reply to each command, given those to all sub-requests.
@@ -263,7 +257,7 @@ impl IndependentJob {
     }
 }
 
-impl CommandJob for IndependentJob {
+impl CommandJob for IndependentTxnJob {
     fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let JobInput::Transaction(token, response) = heard else {
             return JobStep::Running;

@@ -1,6 +1,6 @@
 //! Commands over a whole keyspace (`KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB`, `FLUSHALL`). They
 //! visit the ranges of their database's span in key order, page by page. `SCAN` is in [`super::scan`], the last section of
-//! `INFO` in [`super::keyspace`]. [`super::flush`] runs many scans at a time.
+//! `INFO` in [`super::info_keyspace`]. [`super::flush`] runs many scans at a time.
 //!
 //! A keyspace scan consists of its position (a record key) and the results so far. Each page is requested
 //! from the range that holds the position at that moment, and the next page begins where it ended.
@@ -13,7 +13,7 @@
 //! wrote before it, and nothing that the connection writes after it.
 
 use super::flush::FlushJob;
-use super::keyspace::KeyspaceMetrics;
+use super::info_keyspace::KeyspaceCounts;
 use super::scan::ScanCall;
 use super::{CommandJob, JobContext, JobInput, JobStep};
 use crate::reply as parse;
@@ -23,7 +23,7 @@ use crate::session::pipeline::{
 };
 use crate::session::{router_error, Session};
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::paging;
 use rangekv_model_redis::internal::InternalCommand;
@@ -32,7 +32,7 @@ use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::action::{KeyspaceCommand, RouterAction};
 use rangekv_model_redis::table::spec::{CommandScope, CommandSpec};
 use rangekv_router::dispatch::CallOutcome;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::ops::{ControlFlow, Range};
 
 /// Most records that one page visits. Bounds how long the page occupies a worker.
@@ -50,16 +50,16 @@ const PAGES_PER_TURN: u32 = 4;
 #[derive(Debug)]
 pub(crate) struct KeyspaceScan {
     db: Database,
-    protocol: Protocol,
+    protocol: RespVersion,
     /// Where the next page begins: a record key, or the start of a range.
     at: Bytes,
     /// Where the scan ends.
     end: Bytes,
-    kind: ScanKind,
+    kind: KeyspaceScanOp,
 }
 
 #[derive(Debug)]
-enum ScanKind {
+enum KeyspaceScanOp {
     /// With the number of keys so far.
     Count(i64),
     Keys {
@@ -78,7 +78,7 @@ enum ScanKind {
         wrapped: bool,
     },
     Scan(ScanCall),
-    Info(KeyspaceMetrics),
+    Info(KeyspaceCounts),
     /// Lists or counts the keys of one slot.
     Slot {
         slot: u16,
@@ -106,7 +106,7 @@ impl KeyspaceScan {
         spec: &CommandSpec,
         args: &[Bytes],
         db: Database,
-        protocol: Protocol,
+        protocol: RespVersion,
         seed: u64,
         bytes_max: usize,
     ) -> Result<Self, Bytes> {
@@ -116,8 +116,8 @@ impl KeyspaceScan {
             return Err(reply::error(&text));
         };
         let kind = match action {
-            KeyspaceCommand::DbSize => ScanKind::Count(0),
-            KeyspaceCommand::Keys => ScanKind::Keys {
+            KeyspaceCommand::DbSize => KeyspaceScanOp::Count(0),
+            KeyspaceCommand::Keys => KeyspaceScanOp::Keys {
                 pattern: paging::pattern(&args[1]),
                 count: 0,
                 found: BytesMut::new(),
@@ -132,14 +132,14 @@ impl KeyspaceScan {
                 if all {
                     Range { start, end } = keys::all_databases();
                 }
-                ScanKind::Flush {
+                KeyspaceScanOp::Flush {
                     all,
                     names_end: false,
                 }
             }
             KeyspaceCommand::RandomKey => {
                 start = db.slot_start((seed % u64::from(keys::SLOTS)) as u16);
-                ScanKind::Random {
+                KeyspaceScanOp::Random {
                     origin: start.clone(),
                     wrapped: false,
                 }
@@ -147,13 +147,13 @@ impl KeyspaceScan {
             KeyspaceCommand::Scan => {
                 let scan = ScanCall::new(db, args)?;
                 start = scan.start();
-                ScanKind::Scan(scan)
+                KeyspaceScanOp::Scan(scan)
             }
         };
         Ok(Self::over(start..end, kind, db, protocol))
     }
 
-    fn over(span: Range<Bytes>, kind: ScanKind, db: Database, protocol: Protocol) -> Self {
+    fn over(span: Range<Bytes>, kind: KeyspaceScanOp, db: Database, protocol: RespVersion) -> Self {
         KeyspaceScan {
             db,
             protocol,
@@ -168,21 +168,21 @@ impl KeyspaceScan {
         spec: &CommandSpec,
         args: &[Bytes],
         db: Database,
-        protocol: Protocol,
+        protocol: RespVersion,
         seed: u64,
     ) -> Result<Self, Bytes> {
         Self::new(spec, args, db, protocol, seed, KEYS_BYTES_MAX)
     }
 
     /// An `INFO` command with the section `keyspace`.
-    pub fn info(metrics: KeyspaceMetrics, layout: DatabaseLayout, protocol: Protocol) -> Self {
-        let kind = ScanKind::Info(metrics);
+    pub fn info(metrics: KeyspaceCounts, layout: DatabaseLayout, protocol: RespVersion) -> Self {
+        let kind = KeyspaceScanOp::Info(metrics);
         Self::over(keys::all_databases(), kind, layout.first(), protocol)
     }
 
     /// `CLUSTER COUNTKEYSINSLOT slot`, or `CLUSTER GETKEYSINSLOT slot wanted`.
-    pub fn slot(slot: u16, wanted: Option<usize>, db: Database, protocol: Protocol) -> Self {
-        let kind = ScanKind::Slot {
+    pub fn slot(slot: u16, wanted: Option<usize>, db: Database, protocol: RespVersion) -> Self {
+        let kind = KeyspaceScanOp::Slot {
             slot,
             wanted: wanted.unwrap_or(usize::MAX),
             counts: wanted.is_none(),
@@ -195,14 +195,14 @@ impl KeyspaceScan {
     /// The command's name.
     pub fn name(&self) -> &'static str {
         match &self.kind {
-            ScanKind::Count(_) => "DBSIZE",
-            ScanKind::Keys { .. } => "KEYS",
-            ScanKind::Flush { all: false, .. } => "FLUSHDB",
-            ScanKind::Flush { all: true, .. } => "FLUSHALL",
-            ScanKind::Random { .. } => "RANDOMKEY",
-            ScanKind::Scan(_) => "SCAN",
-            ScanKind::Info(_) => "INFO",
-            ScanKind::Slot { .. } => "CLUSTER",
+            KeyspaceScanOp::Count(_) => "DBSIZE",
+            KeyspaceScanOp::Keys { .. } => "KEYS",
+            KeyspaceScanOp::Flush { all: false, .. } => "FLUSHDB",
+            KeyspaceScanOp::Flush { all: true, .. } => "FLUSHALL",
+            KeyspaceScanOp::Random { .. } => "RANDOMKEY",
+            KeyspaceScanOp::Scan(_) => "SCAN",
+            KeyspaceScanOp::Info(_) => "INFO",
+            KeyspaceScanOp::Slot { .. } => "CLUSTER",
         }
     }
 
@@ -214,13 +214,13 @@ impl KeyspaceScan {
     /// Lets a scan that removes keys end at `key`, and returns a scan through the rest. `None` if there is no rest.
     /// `key` lies behind the scan's position, or is empty.
     pub(crate) fn split_off(&mut self, key: &Bytes) -> Option<KeyspaceScan> {
-        let ScanKind::Flush { all, names_end } = &mut self.kind else {
+        let KeyspaceScanOp::Flush { all, names_end } = &mut self.kind else {
             return None;
         };
         if key.is_empty() || *key >= self.end {
             return None;
         }
-        let kind = ScanKind::Flush {
+        let kind = KeyspaceScanOp::Flush {
             all: *all,
             names_end: std::mem::replace(names_end, true),
         };
@@ -244,10 +244,12 @@ impl KeyspaceScan {
         };
         let any = &Bytes::new();
         let args = match &self.kind {
-            ScanKind::Count(_) => page(InternalCommand::Count, PAGE_RECORDS, &[]),
-            ScanKind::Info(_) => page(InternalCommand::Metrics, PAGE_RECORDS, &["HASHES".into()]),
-            ScanKind::Keys { pattern, .. } => keys(PAGE_RECORDS, pattern, any),
-            ScanKind::Flush { all, names_end } => {
+            KeyspaceScanOp::Count(_) => page(InternalCommand::Count, PAGE_RECORDS, &[]),
+            KeyspaceScanOp::Info(_) => {
+                page(InternalCommand::Metrics, PAGE_RECORDS, &["HASHES".into()])
+            }
+            KeyspaceScanOp::Keys { pattern, .. } => keys(PAGE_RECORDS, pattern, any),
+            KeyspaceScanOp::Flush { all, names_end } => {
                 let mut args = page(InternalCommand::Flush, PAGE_RECORDS, &[]);
                 if *all || *names_end {
                     args.push(if *all { "ALL" } else { "ONE" }.into());
@@ -255,22 +257,22 @@ impl KeyspaceScan {
                 args.extend(names_end.then(|| self.end.clone()));
                 args
             }
-            ScanKind::Slot { wanted, .. } => {
+            KeyspaceScanOp::Slot { wanted, .. } => {
                 // Records behind the slot are read in vain.
                 let wanted = u32::try_from(*wanted).unwrap_or(u32::MAX);
                 keys(wanted.clamp(1, SLOT_PAGE_RECORDS), any, any)
             }
             // An empty start lets the range choose by its own seed.
-            ScanKind::Random { .. } => vec![InternalCommand::Random.arg(), Bytes::new()],
-            ScanKind::Scan(scan) => keys(scan.page_records(), &scan.pattern, &scan.kind),
+            KeyspaceScanOp::Random { .. } => vec![InternalCommand::Random.arg(), Bytes::new()],
+            KeyspaceScanOp::Scan(scan) => keys(scan.page_records(), &scan.pattern, &scan.kind),
         };
-        encode_command(Protocol::Resp2, self.db, &args)
+        encode_command(RespVersion::Resp2, self.db, &args)
     }
 
     /// The most that a page may take, in milliseconds, if that is less than a command may take.
     pub fn time_budget_ms(&self) -> Option<u64> {
         match &self.kind {
-            ScanKind::Info(metrics) => metrics.time_budget_ms(),
+            KeyspaceScanOp::Info(metrics) => metrics.time_budget_ms(),
             _ => None,
         }
     }
@@ -278,7 +280,7 @@ impl KeyspaceScan {
     /// The reply when a page failed with `error`.
     pub fn fail(&self, error: Bytes) -> Bytes {
         match &self.kind {
-            ScanKind::Info(metrics) => metrics.without(self.protocol).unwrap_or(error),
+            KeyspaceScanOp::Info(metrics) => metrics.without(self.protocol).unwrap_or(error),
             _ => error,
         }
     }
@@ -295,7 +297,7 @@ impl KeyspaceScan {
 
     /// Returns `None` if the page does not have the requested shape.
     fn take(&mut self, page: &Bytes, range_end: &Bytes) -> Option<PageOutcome> {
-        if matches!(self.kind, ScanKind::Random { .. }) {
+        if matches!(self.kind, KeyspaceScanOp::Random { .. }) {
             return self.take_random(page, range_end);
         }
         let parts = parse::array(page)?;
@@ -304,9 +306,9 @@ impl KeyspaceScan {
         };
         let mut next = next_start(&parse::bulk(next)??, range_end, &self.end);
         match &mut self.kind {
-            ScanKind::Count(keys) => *keys += parse::int(found)?,
-            ScanKind::Flush { .. } => _ = parse::int(found)?,
-            ScanKind::Keys {
+            KeyspaceScanOp::Count(keys) => *keys += parse::int(found)?,
+            KeyspaceScanOp::Flush { .. } => _ = parse::int(found)?,
+            KeyspaceScanOp::Keys {
                 count,
                 found: bytes,
                 bytes_max,
@@ -322,7 +324,7 @@ impl KeyspaceScan {
                     return Some(PageOutcome::Reply(reply::error(&text)));
                 }
             }
-            ScanKind::Scan(scan) => {
+            KeyspaceScanOp::Scan(scan) => {
                 let mut user_keys = Vec::new();
                 for element in parse::array(found)? {
                     user_keys.push(parse::bulk(&element)??);
@@ -332,7 +334,7 @@ impl KeyspaceScan {
                     ControlFlow::Continue(at) => next = Some(at),
                 }
             }
-            ScanKind::Info(metrics) => {
+            KeyspaceScanOp::Info(metrics) => {
                 let numbers = parse::array(found)?;
                 let numbers: Option<Vec<i64>> = numbers.iter().map(|n| parse::int(n)).collect();
                 metrics.add(&numbers?)?;
@@ -342,7 +344,7 @@ impl KeyspaceScan {
                         .filter(|next| *next < self.end);
                 }
             }
-            ScanKind::Slot {
+            KeyspaceScanOp::Slot {
                 slot,
                 wanted,
                 counts,
@@ -364,7 +366,7 @@ impl KeyspaceScan {
                     next = None;
                 }
             }
-            ScanKind::Random { .. } => return None,
+            KeyspaceScanOp::Random { .. } => return None,
         }
         if let Some(next) = next {
             self.at = next;
@@ -375,7 +377,7 @@ impl KeyspaceScan {
 
     /// Takes in what a range answered to `RANDOMKEY`: a key, or that it has none.
     fn take_random(&mut self, page: &Bytes, range_end: &Bytes) -> Option<PageOutcome> {
-        let ScanKind::Random { origin, wrapped } = &mut self.kind else {
+        let KeyspaceScanOp::Random { origin, wrapped } = &mut self.kind else {
             return None;
         };
         if parse::bulk(page)?.is_some() {
@@ -393,22 +395,22 @@ impl KeyspaceScan {
     /// The reply at the end of the scan; `None` if the last page gives it.
     fn reply(&self) -> Option<Bytes> {
         Some(match &self.kind {
-            ScanKind::Count(keys) => reply::int(*keys),
-            ScanKind::Keys { count, found, .. } => {
+            KeyspaceScanOp::Count(keys) => reply::int(*keys),
+            KeyspaceScanOp::Keys { count, found, .. } => {
                 let mut whole = BytesMut::with_capacity(found.len() + 16);
                 whole.extend_from_slice(format!("*{count}\r\n").as_bytes());
                 whole.extend_from_slice(found);
                 whole.freeze()
             }
-            ScanKind::Flush { .. } => reply::ok(),
-            ScanKind::Info(metrics) => metrics.reply(self.protocol),
-            ScanKind::Slot { counts, count, .. } if *counts => reply::int(*count as i64),
-            ScanKind::Slot { found, .. } => {
+            KeyspaceScanOp::Flush { .. } => reply::ok(),
+            KeyspaceScanOp::Info(metrics) => metrics.reply(self.protocol),
+            KeyspaceScanOp::Slot { counts, count, .. } if *counts => reply::int(*count as i64),
+            KeyspaceScanOp::Slot { found, .. } => {
                 let mut reply = ReplyWriter::new(self.protocol);
                 reply.bulks(found);
                 reply.finish()
             }
-            ScanKind::Random { .. } | ScanKind::Scan(_) => return None,
+            KeyspaceScanOp::Random { .. } | KeyspaceScanOp::Scan(_) => return None,
         })
     }
 }
@@ -425,7 +427,7 @@ impl KeyspaceScanJob {
     pub(crate) fn start(
         session: &mut Session,
         command: &PendingCommand,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         if !session.may_start(command, StartCondition::AllCalls) {
             return CommandStage::Waiting;
@@ -437,7 +439,7 @@ impl KeyspaceScanJob {
             KeyspaceScan::new(command.spec, args, db, protocol, seed, bytes_max)
         } else {
             let insists = info::names(args, info::KEYSPACE);
-            let mut metrics = KeyspaceMetrics::new(insists, session.info_text(args, db));
+            let mut metrics = KeyspaceCounts::new(insists, session.info_text(args, db));
             metrics.visible = session.visible_databases(args);
             Ok(KeyspaceScan::info(metrics, db.layout, protocol))
         };
@@ -452,12 +454,12 @@ impl KeyspaceScanJob {
         session: &mut Session,
         command: &PendingCommand,
         scan: KeyspaceScan,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         if !session.may_start(command, StartCondition::AllCalls) {
             return CommandStage::Waiting;
         }
-        if matches!(scan.kind, ScanKind::Flush { .. }) {
+        if matches!(scan.kind, KeyspaceScanOp::Flush { .. }) {
             session.tell_flushed(stores);
             return CommandStage::running(FlushJob::new(scan));
         }

@@ -12,9 +12,9 @@
 //! | [`keyspace_scan`], [`flush`] | `KEYS`, `SCAN`, `FLUSHALL`, … | all calls | all commands |
 //! | [`download`] | a `GET` that has found a large string | all earlier replies | later commands |
 //! | [`blocking`] | a `BLPOP` that has found nothing | its try | later commands |
-//! | [`node_request`] | `WAIT`, `CONFIG SET`, … | all calls | all commands |
+//! | [`local_node_task`] | `WAIT`, `CONFIG SET`, … | all calls | all commands |
 //! | | `PUBLISH` and other questions to all nodes | all calls | nothing; `MONITOR` and `CLIENT TRACKING` all |
-//! | [`snapshot`] | `SYNC` | all calls | all commands |
+//! | [`rdb_sync`] | `SYNC` | all calls | all commands |
 //!
 //! If pipelines are not ordered, a command on keys waits only for the calls that may have the same keys, and a script holds back all
 //! commands.
@@ -29,30 +29,30 @@ pub(crate) mod batch;
 pub(crate) mod blocking;
 pub(crate) mod blocking_read;
 pub(crate) mod cross_range;
-pub(crate) mod cursor;
 pub(crate) mod download;
 pub(crate) mod flush;
 pub(crate) mod gather;
 pub(crate) mod independent;
-pub(crate) mod keyspace;
+pub(crate) mod info_keyspace;
 pub(crate) mod keyspace_scan;
-pub(crate) mod node_request;
+pub(crate) mod local_node_task;
 pub(crate) mod one_range;
+pub(crate) mod rdb_sync;
 pub(crate) mod scan;
-pub(crate) mod snapshot;
+pub(crate) mod scan_cursor;
 pub(crate) mod upload;
 pub(crate) mod wait_queue;
 
 use super::close::CloseState;
 use super::pipeline::{KeysUsed, PendingCommand, PipelineBarrier};
-use super::{Client, RedisFrontend};
+use super::{ClientHandle, RedisFrontend};
 use bytes::{Bytes, BytesMut};
 use download::StreamedReply;
-use rangekv_model_redis::answer::RangeAnswer;
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_proto::{EvaluatorId, ReplySink, Response};
 use rangekv_router::dispatch::{CallId, CallOutcome, Dispatcher, RangeCall};
 use rangekv_router::retry::RouterError;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::run::TxnIo;
 use std::sync::Arc;
 
@@ -132,14 +132,14 @@ pub(crate) struct JobContext<'a> {
     /// All earlier commands are answered.
     pub is_first: bool,
     pub frontend: &'a RedisFrontend,
-    pub client: &'a Client,
+    pub client: &'a ClientHandle,
     pub sink: &'a Arc<dyn ReplySink>,
     pub calls: &'a mut Dispatcher,
     pub ending: &'a mut CloseState,
     /// The replies that are ready. Only the job of the first command may add to them.
     pub replies: &'a mut BytesMut,
     pub now_ms: u64,
-    pub stores: &'a dyn Stores,
+    pub stores: &'a dyn StoreSender,
 }
 
 /// A call for one page or chunk of a command. It waits for a busy range, so that the earlier ones were not in vain.

@@ -6,22 +6,22 @@
 use super::cross_range::{self, CrossRangeJob};
 use super::download::StringDownload;
 use super::{CommandJob, JobContext, JobInput, JobStep};
-use crate::session::drive::after_reply;
+use crate::session::job_driver::after_reply;
 use crate::session::pipeline::{
     CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
 };
 use crate::session::{router_error, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::blocking::may_block;
-use rangekv_model_redis::codec::{encode_command, with_author};
+use rangekv_model_redis::command_codec::{encode_command, with_author};
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::table::action::RouterAction;
 use rangekv_model_redis::table::spec::CommandFlags;
 use rangekv_model_redis::types::stream::blocking_read::without_block;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{CallId, RangeCall};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::sync::Arc;
 
 /// The job of a command that is sent unchanged to the one range that holds its keys.
@@ -38,7 +38,7 @@ impl SingleRangeJob {
         key: Bytes,
         route: Option<Arc<Route>>,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> CommandStage {
         if !session.may_start(command, StartCondition::RequestStream(route.as_deref())) {
             return CommandStage::Waiting;

@@ -1,6 +1,6 @@
 //! `SCAN`: its cursor is valid on any node, even if ranges, leaders and keys change between calls.
 //!
-//! A cursor names a *place*: a slot, and a hash within it. No node keeps state for it. [`cursor`] says
+//! A cursor names a *place*: a slot, and a hash within it. No node keeps state for it. [`scan_cursor`] says
 //! how places are encoded below 2^53.
 //!
 //! - `hash` = 0: go on at the first key of `slot`. A page visits keys in record order, which is by slot. It returns the
@@ -20,9 +20,9 @@
 //! Ordinals or prefixes of keys would be cheaper there, but an ordinal shifts when a key
 //! before it is deleted, and a prefix that fits into 48 bits does not tell such keys apart.
 
-use super::cursor::{self, ScanPosition, HASH_MAX};
+use super::scan_cursor::{self, ScanCursor, HASH_MAX};
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::paging;
 use rangekv_model_redis::layout::keys::{self, Database};
@@ -72,9 +72,9 @@ impl ScanCall {
     /// Reads the arguments, or returns the error reply if they are wrong.
     pub fn new(db: Database, args: &[Bytes]) -> Result<Self, Bytes> {
         let error = |error: CommandError| error.to_reply();
-        let place = cursor::read(scan::parse_cursor(&args[1]).map_err(error)?);
+        let place = scan_cursor::read(scan::parse_cursor(&args[1]).map_err(error)?);
         let place = place.ok_or_else(|| scan::INVALID_CURSOR.to_reply())?;
-        let options = scan::Options::of_keys(&args[2..]).map_err(error)?;
+        let options = scan::ScanOptions::of_keys(&args[2..]).map_err(error)?;
         let pattern = options.pattern.map(paging::pattern).unwrap_or_default();
         let kind = options.type_name.cloned().unwrap_or_default();
         // No reply is longer than this, so a greater count means the same.
@@ -140,7 +140,7 @@ impl ScanCall {
                 for key in page {
                     let hash = hash(&key);
                     if keys::slot(&key) == self.slot && (*from..*below).contains(&hash) {
-                        let hash = cursor::at_or_before(hash);
+                        let hash = scan_cursor::at_or_before(hash);
                         found.entry(hash).or_default().push(key);
                         *count += 1;
                     }
@@ -170,10 +170,10 @@ impl ScanCall {
 fn reply(found: Vec<Bytes>, slot: u16, hash: u64) -> Bytes {
     let cursor = match slot {
         keys::SLOTS => 0,
-        slot => cursor::write(ScanPosition { slot, hash }),
+        slot => scan_cursor::write(ScanCursor { slot, hash }),
     };
     // Bulk strings and arrays are the same in both protocol versions.
-    let mut reply = ReplyWriter::new(Protocol::Resp2);
+    let mut reply = ReplyWriter::new(RespVersion::Resp2);
     reply.array(2).bulk(cursor.to_string().as_bytes());
     reply.bulks(found);
     reply.finish()

@@ -16,14 +16,14 @@ use crate::reply as parse;
 use crate::resp::{ParseStep, Parser, ProtocolError};
 use crate::session::{counters, router_error, Session};
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::internal::upload::{self, UploadReference};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::table::spec;
 use rangekv_router::dispatch::CallOutcome;
 use rangekv_router::retry::RouterError;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::collections::VecDeque;
 
 /// Most chunks of a value that are kept until they are confirmed.
@@ -178,7 +178,7 @@ impl Session {
         buffer: &mut BytesMut,
         args: &mut Vec<Bytes>,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> bool {
         // The connection leaves the limiter's queue even if it has no room for a command, or it would hold up the others.
         if self.is_throttled() && !self.is_admitted(now_ms) {
@@ -275,7 +275,7 @@ impl Session {
         parser.take_in_chunks(buffer);
     }
 
-    fn on_chunk(&mut self, bytes: &[u8], now_ms: u64, stores: &dyn Stores) {
+    fn on_chunk(&mut self, bytes: &[u8], now_ms: u64, stores: &dyn StoreSender) {
         let Some(uploads) = &mut self.input.uploads else {
             return;
         };
@@ -290,7 +290,7 @@ impl Session {
     }
 
     /// Sends the chunks that have not been sent, or must be sent again.
-    pub(crate) fn send_chunks(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub(crate) fn send_chunks(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         // Otherwise the waiting commands would have to wait for the chunks, too.
         let number = self.pipeline.next_number();
         if !self.pipeline.is_next(number) {
@@ -315,7 +315,7 @@ impl Session {
             let offset = arriving.confirmed() + before.map(|part| part.len() as u64).sum::<u64>();
             let version = arriving.upload.map(|upload| upload.version);
             let args = upload::part(&arriving.key, version, offset, part);
-            let command = encode_command(Protocol::Resp2, self.state.db, &args);
+            let command = encode_command(RespVersion::Resp2, self.state.db, &args);
             let deadline_ms = now_ms + self.frontend.config.deadline_ms;
             let key = arriving.record.clone();
             let call = page_call(number, arriving.calls, key, false, command, deadline_ms);
@@ -361,7 +361,7 @@ impl Session {
 
     /// Executes a command that has arrived completely, or answers why it is refused. Its large
     /// values are in their ranges.
-    fn execute_uploaded(&mut self, args: &mut Vec<Bytes>, now_ms: u64, stores: &dyn Stores) {
+    fn execute_uploaded(&mut self, args: &mut Vec<Bytes>, now_ms: u64, stores: &dyn StoreSender) {
         let Some(uploads) = self.input.uploads.take() else {
             return;
         };

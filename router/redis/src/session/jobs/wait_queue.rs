@@ -20,7 +20,7 @@
 //! - While clients stand by, another one watches or tries, or has been called to.
 //! - A client ends with nil only if a try that began after its arrival has found nothing. Whose try that was does not matter.
 
-use crate::session::Client;
+use crate::session::ClientHandle;
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -50,11 +50,11 @@ pub(crate) struct WaitQueues(Arc<DashMap<WaitQueueKey, Weak<WaitQueue>>>);
 struct WaitQueue {
     all: WaitQueues,
     wanted: WaitQueueKey,
-    state: Mutex<State>,
+    state: Mutex<WaitQueueState>,
 }
 
 #[derive(Default)]
-struct State {
+struct WaitQueueState {
     /// Counts arrivals and the beginnings of tries.
     clock: u64,
     /// When the latest try began that has found nothing.
@@ -67,10 +67,10 @@ struct State {
     clients: usize,
     watchers: usize,
     /// By their arrival, each with the time in milliseconds since which it waits.
-    standby: BTreeMap<u64, (Arc<Client>, u64)>,
+    standby: BTreeMap<u64, (Arc<ClientHandle>, u64)>,
 }
 
-impl State {
+impl WaitQueueState {
     fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock
@@ -88,7 +88,7 @@ impl State {
 }
 
 /// Gives a turn to a client that has stood by. It never blocks.
-fn call(client: Option<(u64, (Arc<Client>, u64))>) {
+fn call(client: Option<(u64, (Arc<ClientHandle>, u64))>) {
     if let Some((_, (client, _))) = client {
         client.control.wake();
     }
@@ -148,7 +148,7 @@ impl Drop for WaitQueue {
 
 impl WaitTicket {
     /// Stands by instead of trying, if others stand by before it. Returns whether it does.
-    pub fn skip_try(&mut self, client: &Arc<Client>, now_ms: u64) -> bool {
+    pub fn skip_try(&mut self, client: &Arc<ClientHandle>, now_ms: u64) -> bool {
         let mut state = self.queue.state.lock();
         if !state.standby.is_empty() {
             state.standby.insert(self.arrived, (client.clone(), now_ms));
@@ -158,7 +158,7 @@ impl WaitTicket {
     }
 
     /// Watches or stands by after a try. `is_empty`: that has found all keys empty.
-    pub fn wait(&mut self, client: &Arc<Client>, since_ms: u64, is_empty: bool, now_ms: u64) {
+    pub fn wait(&mut self, client: &Arc<ClientHandle>, since_ms: u64, is_empty: bool, now_ms: u64) {
         let WaiterRole::Tries(began) = self.role else {
             return;
         };

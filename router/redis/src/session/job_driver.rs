@@ -5,22 +5,28 @@ use super::jobs::blocking::BlockedWait;
 use super::jobs::download::StringDownload;
 use super::jobs::{CommandJob, JobContext, JobInput, JobStep};
 use super::pipeline::{CommandStage, PendingCommand};
-use super::{invalidations, router_error, token, Client, Session};
+use super::{invalidations, router_error, token, ClientHandle, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::blocking::may_block;
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::table::spec::{CommandFlags, CommandGroup};
 use rangekv_proto::{RequestError, Response};
 use rangekv_router::dispatch::CallOutcome;
 use rangekv_router::retry::RouterError;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn;
 use std::sync::Arc;
 
 impl Session {
     /// Takes in the response of a store, of another node, or of this process.
-    pub fn on_response(&mut self, token: u64, answer: Response, now_ms: u64, stores: &dyn Stores) {
+    pub fn on_response(
+        &mut self,
+        token: u64,
+        answer: Response,
+        now_ms: u64,
+        stores: &dyn StoreSender,
+    ) {
         if token & (token::NODE_REQUEST | token::QUESTION) != 0 {
             return self.on_other(token, answer, now_ms, stores);
         }
@@ -34,7 +40,7 @@ impl Session {
     }
 
     /// Takes in a response that is not for the dispatcher.
-    fn on_other(&mut self, token: u64, response: Response, now_ms: u64, stores: &dyn Stores) {
+    fn on_other(&mut self, token: u64, response: Response, now_ms: u64, stores: &dyn StoreSender) {
         if token & txn::run::TOKENS == txn::run::TOKENS {
             // The token does not name a command. Each transaction knows its own tokens.
             return self.each_holder(|session, number| {
@@ -59,7 +65,7 @@ impl Session {
 
     /// Takes in the outcome of a call.
     #[inline]
-    pub(super) fn settle(&mut self, outcome: CallOutcome, now_ms: u64, stores: &dyn Stores) {
+    pub(super) fn settle(&mut self, outcome: CallOutcome, now_ms: u64, stores: &dyn StoreSender) {
         let number = outcome.id.command;
         if self.is_arriving(number) {
             return self.chunk_ended(outcome);
@@ -69,7 +75,7 @@ impl Session {
 
     /// Lets the jobs do what is due.
     #[inline]
-    pub(super) fn poll_jobs(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub(super) fn poll_jobs(&mut self, now_ms: u64, stores: &dyn StoreSender) {
         self.each_holder(|session, number| session.poll(number, now_ms, stores));
         while let Some(number) = self.pipeline.take_due(now_ms) {
             self.poll(number, now_ms, stores);
@@ -77,12 +83,12 @@ impl Session {
     }
 
     /// Lets the job of one command do what is due.
-    pub(super) fn poll(&mut self, number: u64, now_ms: u64, stores: &dyn Stores) {
+    pub(super) fn poll(&mut self, number: u64, now_ms: u64, stores: &dyn StoreSender) {
         self.drive(number, now_ms, stores, |job, cx| job.on_timer(cx));
     }
 
     #[inline]
-    fn hear(&mut self, number: u64, heard: JobInput, now_ms: u64, stores: &dyn Stores) {
+    fn hear(&mut self, number: u64, heard: JobInput, now_ms: u64, stores: &dyn StoreSender) {
         self.drive(number, now_ms, stores, |job, cx| job.on_response(heard, cx));
     }
 
@@ -101,7 +107,7 @@ impl Session {
         &mut self,
         number: u64,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
         input: impl FnOnce(&mut dyn CommandJob, &mut JobContext<'_>) -> JobStep,
     ) {
         let is_first = number == self.pipeline.first();
@@ -266,7 +272,7 @@ impl Session {
 pub(super) fn after_reply(
     command: &mut PendingCommand,
     reply: Bytes,
-    client: &Arc<Client>,
+    client: &Arc<ClientHandle>,
     may_wait: bool,
     now_ms: u64,
 ) -> CommandStage {

@@ -8,7 +8,7 @@ use crate::ambiguous_result::WriteIdAllocator;
 use crate::bugs::{self, Bug};
 use crate::cache::SharedRouteCache;
 use crate::retry::{RetryPolicy, RouterError};
-use crate::stores::Stores;
+use crate::stores::StoreSender;
 use crate::trace::{PendingTrace, TracedCalls};
 use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response, TraceMark};
@@ -72,13 +72,13 @@ impl SingleCall {
         SingleCall { dispatcher }
     }
 
-    /// Gives the call a [name](rangekv_proto::UserTag::request_stream_name) before it begins. Each try of a read then cancels the one before.
+    /// Gives the call a [name](rangekv_proto::UserNameHash::request_stream_name) before it begins. Each try of a read then cancels the one before.
     pub fn name(&mut self, name: NonZeroU64) {
         self.dispatcher.keep_order(name);
     }
 
     /// Cancels the call at its leader, if it is a read with a name that is under way.
-    pub fn abandon(&mut self, stores: &dyn Stores) {
+    pub fn abandon(&mut self, stores: &dyn StoreSender) {
         self.dispatcher.abandon_reads(stores);
     }
 
@@ -104,7 +104,7 @@ impl SingleCall {
         command: RangeCommand,
         deadline_ms: u64,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<Result<Bytes, RouterError>> {
         let (evaluator, read_only) = (command.evaluator, command.read_only);
         let is_before_key = matches!(command.to, RangeSelector::Before(_));
@@ -120,7 +120,7 @@ impl SingleCall {
         token: u64,
         mut response: Response,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<Result<Bytes, RouterError>> {
         if bugs::active(Bug::SingleWriteRepeated) {
             if let Err(RequestError::OutcomeUnknown(why)) = response {
@@ -143,7 +143,7 @@ impl SingleCall {
     pub fn on_timer(
         &mut self,
         now_ms: u64,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
     ) -> Option<Result<Bytes, RouterError>> {
         let mut outcomes: Vec<CallOutcome> = Vec::new();
         self.dispatcher.on_timer(now_ms, stores, &mut outcomes);
@@ -158,7 +158,7 @@ impl SingleCall {
         outcomes.pop().map(|outcome| outcome.result)
     }
 
-    fn start(&mut self, call: RangeCall, now_ms: u64, stores: &dyn Stores) -> Option<Bytes> {
+    fn start(&mut self, call: RangeCall, now_ms: u64, stores: &dyn StoreSender) -> Option<Bytes> {
         let route = call.route(self.dispatcher.routes()).cloned();
         let reply = self.dispatcher.start(call, route, now_ms, stores);
         self.dispatcher.flush(stores);
@@ -191,7 +191,7 @@ mod tests {
         fn at_work(&self, _: u64) {}
     }
 
-    impl Stores for Sent {
+    impl StoreSender for Sent {
         fn local(&self) -> StoreId {
             StoreId(9)
         }
@@ -230,13 +230,13 @@ mod tests {
 
     #[test]
     fn a_call_names_its_user_and_only_a_read_is_cancelled() {
-        let (user, store) = (rangekv_proto::UserTag::of(b"ann"), StoreId(1));
+        let (user, store) = (rangekv_proto::UserNameHash::of(b"ann"), StoreId(1));
         let (boot, number) = (u64::MAX, 7);
         for read_only in [true, false] {
             let (cache, sent) = (Arc::new(SharedRouteCache::new()), Arc::new(Sent::default()));
             cache.apply_routes([route(3, "m", "z", 1)]);
             let mut call = SingleCall::new(cache, Arc::new(WriteIdAllocator::new(1)), sent.clone());
-            call.name(user.request_stream_name(rangekv_proto::AttemptId {
+            call.name(user.request_stream_name(rangekv_proto::TxnAttemptId {
                 store,
                 boot,
                 number,

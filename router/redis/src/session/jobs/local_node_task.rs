@@ -7,35 +7,35 @@ use super::blocking::UNBLOCKED;
 use super::{CommandJob, JobContext, JobInput, JobStep};
 use crate::session::commands::clients::{BlockedGuard, UnblockMode};
 use crate::session::pipeline::{CommandStage, KeysUsed, PendingCommand, StartCondition};
-use crate::session::{token, NodeRequest, Session};
+use crate::session::{token, LocalNodeTask, Session};
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 
-/// A [`NodeRequest`] that the process has yet to answer.
-pub(crate) struct NodeRequestJob {
+/// A [`LocalNodeTask`] that the process has yet to answer.
+pub(crate) struct LocalNodeTaskJob {
     /// It is a `WAIT`, which `CLIENT UNBLOCK` can end.
     waits: Option<BlockedGuard>,
 }
 
-impl NodeRequestJob {
+impl LocalNodeTaskJob {
     /// Hands a request to the process.
     pub(crate) fn start(
         session: &mut Session,
         command: &PendingCommand,
-        request: NodeRequest,
+        request: LocalNodeTask,
     ) -> CommandStage {
         if !session.may_start(command, StartCondition::AllCalls) {
             return CommandStage::Waiting;
         }
-        let waits = matches!(request, NodeRequest::Wait { .. });
-        let ends = matches!(request, NodeRequest::Shutdown { .. });
+        let waits = matches!(request, LocalNodeTask::Wait { .. });
+        let ends = matches!(request, LocalNodeTask::Shutdown { .. });
         match session.request(request, command.number, 0) {
             Some(reply) => CommandStage::Done(reply),
             None if ends => {
                 session.ending.is_closing = true;
                 CommandStage::Done(Bytes::new())
             }
-            None => CommandStage::running(NodeRequestJob {
+            None => CommandStage::running(LocalNodeTaskJob {
                 waits: waits.then(|| session.client.begin_wait()),
             }),
         }
@@ -46,7 +46,7 @@ impl NodeRequestJob {
     }
 }
 
-impl CommandJob for NodeRequestJob {
+impl CommandJob for LocalNodeTaskJob {
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }
@@ -72,7 +72,12 @@ impl CommandJob for NodeRequestJob {
 
 impl Session {
     /// Hands a request of command `number` to the process. Returns the reply, or `None` if it comes later, for `place`.
-    pub(crate) fn request(&self, request: NodeRequest, number: u64, place: usize) -> Option<Bytes> {
+    pub(crate) fn request(
+        &self,
+        request: LocalNodeTask,
+        number: u64,
+        place: usize,
+    ) -> Option<Bytes> {
         let token = token::new(token::NODE_REQUEST, number, place);
         self.frontend.node.run(request, self.sink.clone(), token)
     }

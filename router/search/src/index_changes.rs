@@ -1,15 +1,15 @@
 //! The commands that change indexes, and the deletion of documents by `FT.DROPINDEX DD`.
 
-use crate::ranges::{ask, ask_all};
+use crate::fan_out::{ask, ask_all};
 use crate::{reserve, Result, RunningSearch, SearchError, SearchNode};
 use bytes::Bytes;
-use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::answer::RangeAnswer;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::acl::AclRights;
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::reply;
-use rangekv_model_search::args::Args;
-use rangekv_model_search::schema::{DocumentAccess, Options};
+use rangekv_model_search::args::ArgParser;
+use rangekv_model_search::schema::{DocumentAccess, FtCreateOptions};
 use rangekv_model_search::user_key;
 use rangekv_model_search::wire::{Entry, RangeTask, Request, Response};
 use rangekv_proto::EvaluatorId;
@@ -27,7 +27,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     pub(crate) async fn change(&self, args: &[Bytes], expected: Option<Entry>) -> Result<Bytes> {
         let mut request = Request::to_catalog(RangeTask::Change, self.command.db, args);
         let rights = self.command.rights.as_ref();
-        request.rules = rights.map_or(Vec::new(), Rights::rules);
+        request.rules = rights.map_or(Vec::new(), AclRights::rules);
         request.expected = expected;
         let mut changed = ask(self.cluster, &request).await?;
         if let Some(marking) = changed.marking.take() {
@@ -50,7 +50,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     /// `FT.DROPINDEX index [DD]`. The index is dropped last, so that the command can be repeated after a failure.
     pub(crate) async fn drop_index(&self) -> Result<Bytes> {
         let args = &self.command.args;
-        let mut options = Args(&args[2..]);
+        let mut options = ArgParser(&args[2..]);
         let deletes = options.take("DD");
         // Older versions of redis-py send an empty argument in the place of DD.
         options.take("");
@@ -68,8 +68,9 @@ impl<C: SearchNode> RunningSearch<'_, C> {
 
     async fn delete_documents(&self, entry: &Entry) -> Result<()> {
         let db = self.command.db;
-        let skips_initial_scan =
-            self.attempt(|| Options::parse(&entry.definition).map(|it| it.skips_initial_scan))?;
+        let skips_initial_scan = self.attempt(|| {
+            FtCreateOptions::parse(&entry.definition).map(|it| it.skips_initial_scan)
+        })?;
         let all = ["FT.AGGREGATE".into(), entry.name.clone(), "*".into()];
         let request = self.request(RangeTask::Search, &entry.definition, &all);
         let (mut pages, memory, mut bytes) = (Vec::new(), self.cluster.reservation(), 0);
@@ -86,8 +87,11 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         // Otherwise some of the keys may have been written for a new index with the same name.
         self.entry_named(&entry.name).await?.confirm(entry)?;
         while let Some(mut names) = pages.pop() {
-            let command =
-                encode_command(Protocol::Resp2, db, &[&["DEL".into()], &names[..]].concat());
+            let command = encode_command(
+                RespVersion::Resp2,
+                db,
+                &[&["DEL".into()], &names[..]].concat(),
+            );
             let first = keys::record_key(db, &names[0]);
             let command = RangeCommand::at(first, EvaluatorId::REDIS, false, command);
             let deleted = self.cluster.client().command(command).await;

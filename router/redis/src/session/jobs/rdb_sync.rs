@@ -49,12 +49,12 @@ impl ReplconfOptions {
 }
 
 /// The job of `SYNC`, which streams an RDB file to the client.
-pub(crate) struct SnapshotJob {
+pub(crate) struct RdbSyncJob {
     chunks: Receiver<Bytes>,
     due_ms: u64,
 }
 
-impl SnapshotJob {
+impl RdbSyncJob {
     pub(crate) fn start(session: &mut Session, command: &PendingCommand) -> CommandStage {
         let wanted = session.state.snapshot;
         if !wanted.is_only_file {
@@ -69,13 +69,13 @@ impl SnapshotJob {
         let object = ["all keys", "functions"][usize::from(wanted.is_only_functions)].as_bytes();
         session.audit_now(&session.login.user.name, "sync", object, AuditOutcome::Done);
         match session.frontend.node.snapshot(wanted.is_only_functions) {
-            Some(chunks) => CommandStage::running(SnapshotJob { chunks, due_ms: 0 }),
+            Some(chunks) => CommandStage::running(RdbSyncJob { chunks, due_ms: 0 }),
             None => CommandStage::Done(reply::error("ERR this process is no part of a cluster")),
         }
     }
 }
 
-impl CommandJob for SnapshotJob {
+impl CommandJob for RdbSyncJob {
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }

@@ -9,7 +9,7 @@
 use crate::session::commands::info;
 use bytes::Bytes;
 use rangekv_model_redis::acl::AllowedDatabases;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::layout::keys::{self, DatabaseLayout};
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ const TIME_BUDGET_MS: u64 = 500;
 
 /// The counts so far.
 #[derive(Debug)]
-pub(crate) struct KeyspaceMetrics {
+pub(crate) struct KeyspaceCounts {
     /// The sections before this one, and its heading.
     before: String,
     /// The section was requested by name. Then the client waits for it, and gets an error if it
@@ -39,10 +39,10 @@ pub(crate) struct KeyspaceMetrics {
     pages: u32,
 }
 
-impl KeyspaceMetrics {
+impl KeyspaceCounts {
     /// For an `INFO` whose other text is `before`. If it `insists`, it fails without these metrics.
     pub fn new(insists: bool, before: String) -> Self {
-        KeyspaceMetrics {
+        KeyspaceCounts {
             before,
             insists,
             visible: AllowedDatabases::ALL,
@@ -59,7 +59,7 @@ impl KeyspaceMetrics {
     }
 
     /// The reply if a range does not answer; `None` = an error.
-    pub fn without(&self, protocol: Protocol) -> Option<Bytes> {
+    pub fn without(&self, protocol: RespVersion) -> Option<Bytes> {
         (!self.insists).then(|| info::reply(&self.before, protocol))
     }
 
@@ -99,7 +99,7 @@ impl KeyspaceMetrics {
     }
 
     /// The reply. It is exact for the databases of which nothing was [skipped](Self::skip_rest).
-    pub fn reply(&self, protocol: Protocol) -> Bytes {
+    pub fn reply(&self, protocol: RespVersion) -> Bytes {
         let mut lines = self.before.clone();
         for (db, [keys, expiring, left_ms, hashes]) in &self.databases {
             if !self.visible.contains(*db) {
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn databases_are_summed_and_shown() {
-        let mut metrics = KeyspaceMetrics::new(false, "# Keyspace\r\n".into());
+        let mut metrics = KeyspaceCounts::new(false, "# Keyspace\r\n".into());
         assert_eq!(
             metrics.add(&[5, 0, 3, 1, 1_000, 1, 7, 2, 0, 0, 0]),
             Some(())
@@ -168,12 +168,12 @@ mod tests {
         assert!(!metrics.is_enough());
         let expected = "# Keyspace\r\ndb0:keys=4,expires=2,avg_ttl=2000,subexpiry=2\r\n\
                         db7:keys=2,expires=0,avg_ttl=0,subexpiry=0\r\n\r\n";
-        assert_eq!(shown(&metrics.reply(Protocol::Resp2)), expected);
+        assert_eq!(shown(&metrics.reply(RespVersion::Resp2)), expected);
     }
 
     #[test]
     fn what_was_not_counted_is_estimated_and_said_to_be() {
-        let mut metrics = KeyspaceMetrics::new(false, String::new());
+        let mut metrics = KeyspaceCounts::new(false, String::new());
         metrics
             .add(&[RECORDS_MAX as i64, 0, 90_000, 10_000, 1_000_000, 5])
             .expect("numbers");
@@ -182,19 +182,19 @@ mod tests {
         let next = metrics.skip_rest(layout, &start, keys::slot_start(keys::SLOTS / 4));
         assert_eq!(next, layout.first().span().end);
         assert_eq!(
-            shown(&metrics.reply(Protocol::Resp2)),
+            shown(&metrics.reply(RespVersion::Resp2)),
             "db0:keys=360000,expires=40000,avg_ttl=100,subexpiry=20\r\nkeyspace_sampled_slots:4096\r\n\r\n"
         );
         // All of it in the first slot.
         metrics.skip_rest(layout, &start, start.clone());
-        let all = shown(&metrics.reply(Protocol::Resp2));
+        let all = shown(&metrics.reply(RespVersion::Resp2));
         assert!(all.ends_with("keyspace_sampled_slots:1\r\n\r\n"), "{all}");
     }
 
     #[test]
     fn each_database_has_its_own_estimate() {
         let (one, two) = (keys::Database::new(1), keys::Database::new(2));
-        let mut metrics = KeyspaceMetrics::new(false, String::new());
+        let mut metrics = KeyspaceCounts::new(false, String::new());
         metrics
             .add(&[8, 1, 3, 0, 0, 0, 2, 5, 0, 0, 0])
             .expect("numbers");
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(next, two.span().end);
         let expected = "db1:keys=3,expires=0,avg_ttl=0,subexpiry=0\r\ndb2:keys=10,expires=0,avg_ttl=0,subexpiry=0\r\n\
                         keyspace_sampled_slots:8192\r\n\r\n";
-        assert_eq!(shown(&metrics.reply(Protocol::Resp2)), expected);
+        assert_eq!(shown(&metrics.reply(RespVersion::Resp2)), expected);
     }
 
     #[test]
@@ -216,21 +216,24 @@ mod tests {
             &[1, 300, 1, 1, 1, 1],
             &[1, 0, -1, 0, 0, 0],
         ] {
-            let mut metrics = KeyspaceMetrics::new(false, String::new());
+            let mut metrics = KeyspaceCounts::new(false, String::new());
             assert_eq!(metrics.add(numbers), None, "{numbers:?}");
         }
     }
 
     #[test]
     fn only_an_info_that_insists_is_told_an_error() {
-        let insists = KeyspaceMetrics::new(true, "x".into());
+        let insists = KeyspaceCounts::new(true, "x".into());
         assert_eq!(
-            (insists.time_budget_ms(), insists.without(Protocol::Resp2)),
+            (
+                insists.time_budget_ms(),
+                insists.without(RespVersion::Resp2)
+            ),
             (None, None)
         );
-        let usual = KeyspaceMetrics::new(false, "x".into());
+        let usual = KeyspaceCounts::new(false, "x".into());
         assert_eq!(usual.time_budget_ms(), Some(TIME_BUDGET_MS));
-        let without = usual.without(Protocol::Resp2).expect("the rest");
+        let without = usual.without(RespVersion::Resp2).expect("the rest");
         assert_eq!(&without[..], b"$1\r\nx\r\n");
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::reply::ReplyWriter;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -98,7 +98,7 @@ impl AclLog {
     }
 
     /// The reply with the latest `count` entries.
-    pub fn reply(&self, count: usize, unix_ms: u64, protocol: Protocol) -> Bytes {
+    pub fn reply(&self, count: usize, unix_ms: u64, protocol: RespVersion) -> Bytes {
         let log = self.0.lock();
         let mut reply = ReplyWriter::new(protocol);
         reply.array(count.min(log.entries.len()));

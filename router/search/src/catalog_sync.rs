@@ -3,11 +3,15 @@
 use crate::{catalog, SearchNode};
 use futures::future::join_all;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_search::Indexes;
+use rangekv_model_search::StoreIndexes;
 
 /// Reads the definitions of the `indexed` databases, and of those in which the store knows an index. Then it keeps exactly these
 /// indexes. Without any index it asks nobody.
-pub async fn follow_catalogs(indexes: &Indexes, cluster: &impl SearchNode, indexed: &[Database]) {
+pub async fn follow_catalogs(
+    indexes: &StoreIndexes,
+    cluster: &impl SearchNode,
+    indexed: &[Database],
+) {
     let mut databases = indexes.databases();
     databases.extend(indexed);
     let follow = |db: Database| async move {

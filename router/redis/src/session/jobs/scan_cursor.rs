@@ -24,7 +24,7 @@ const MARK: u64 = 0b101_0101_0101;
 
 /// The position at which a scan goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ScanPosition {
+pub(crate) struct ScanCursor {
     /// Below [`keys::SLOTS`].
     pub slot: u16,
     /// Within the slot; 0 = at its beginning.
@@ -37,8 +37,8 @@ pub(crate) fn at_or_before(hash: u64) -> u64 {
 }
 
 /// The cursor of a place; never 0. A cursor must be able to express the place's hash.
-pub(crate) fn write(place: ScanPosition) -> u64 {
-    let ScanPosition { slot, hash } = place;
+pub(crate) fn write(place: ScanCursor) -> u64 {
+    let ScanCursor { slot, hash } = place;
     debug_assert!(slot < keys::SLOTS, "slot {slot} of {}", keys::SLOTS);
     debug_assert_eq!(hash, at_or_before(hash), "a scan would go back");
     let place = u64::from(slot) << KEPT_BITS | hash >> OMITTED_BITS;
@@ -46,10 +46,10 @@ pub(crate) fn write(place: ScanPosition) -> u64 {
 }
 
 /// The place that a cursor names; `None` if there is no such slot.
-pub(crate) fn read(cursor: u64) -> Option<ScanPosition> {
+pub(crate) fn read(cursor: u64) -> Option<ScanCursor> {
     let place = cursor >> MARK_BITS;
     let slot = u16::try_from(place >> KEPT_BITS).ok();
-    Some(ScanPosition {
+    Some(ScanCursor {
         slot: slot.filter(|slot| *slot < keys::SLOTS)?,
         hash: (place << OMITTED_BITS) & HASH_MAX,
     })
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn the_format_is_as_documented() {
-        let place = |slot, hash| ScanPosition { slot, hash };
+        let place = |slot, hash| ScanCursor { slot, hash };
         let last = place(16_383, 0xffff_fff0_0000);
         assert_eq!(write(last), (1 << 53) - 2048 + MARK);
         assert_eq!(write(place(1, 0)), 1 << 39 | MARK);
@@ -74,7 +74,7 @@ mod tests {
     proptest! {
         #[test]
         fn cursors_name_their_place_and_fit_floating_point_numbers(slot in 0..keys::SLOTS, hash in 0..=HASH_MAX) {
-            let place = ScanPosition { slot, hash: at_or_before(hash) };
+            let place = ScanCursor { slot, hash: at_or_before(hash) };
             let cursor = write(place);
             prop_assert!(cursor > 0 && cursor < 1 << 53);
             prop_assert_eq!(read(cursor), Some(place));

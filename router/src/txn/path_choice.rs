@@ -7,7 +7,7 @@
 
 /// The facts about a request that decide its way.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct TxnFacts {
+pub struct TxnPathInputs {
     /// It writes nothing.
     pub is_read_only: bool,
     /// Its commands name all their keys, and need no replies of each other.
@@ -24,7 +24,7 @@ pub struct TxnFacts {
 
 /// The ways of a request across ranges, from the cheapest to the most general.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TxnWay {
+pub enum TxnPath {
     /// A [snapshot read](super::snapshot_read): one message for each store.
     SnapshotRead,
     /// A share of the attempt of a [group](super::group_commit).
@@ -32,12 +32,12 @@ pub enum TxnWay {
     /// A share of the attempt of a batch at a [sequencer](super::sequencer).
     Sequencer,
     /// An attempt of its own.
-    OwnAttempt(AttemptCase),
+    OwnAttempt(AttemptStrategy),
 }
 
-/// The cases of [`TxnWay::OwnAttempt`].
+/// The cases of [`TxnPath::OwnAttempt`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AttemptCase {
+pub enum AttemptStrategy {
     /// Its scripts run on predicted replies, as a [batch](super::batch) of one member.
     Speculative,
     /// It waits for its lock keys in key order, before it sends a command.
@@ -46,29 +46,29 @@ pub enum AttemptCase {
     Direct,
 }
 
-impl TxnFacts {
+impl TxnPathInputs {
     /// The first way that fits.
-    pub fn way(self) -> TxnWay {
+    pub fn way(self) -> TxnPath {
         let is_independent = self.is_independent && !self.has_failed;
         if is_independent && self.is_read_only {
-            TxnWay::SnapshotRead
+            TxnPath::SnapshotRead
         } else if is_independent && !self.is_contended {
-            TxnWay::GroupCommit
+            TxnPath::GroupCommit
         } else if self.is_contended && self.may_be_forwarded {
-            TxnWay::Sequencer
+            TxnPath::Sequencer
         } else if self.is_predictable {
-            TxnWay::OwnAttempt(AttemptCase::Speculative)
+            TxnPath::OwnAttempt(AttemptStrategy::Speculative)
         } else if self.is_contended {
-            TxnWay::OwnAttempt(AttemptCase::ReserveFirst)
+            TxnPath::OwnAttempt(AttemptStrategy::ReserveFirst)
         } else {
-            TxnWay::OwnAttempt(AttemptCase::Direct)
+            TxnPath::OwnAttempt(AttemptStrategy::Direct)
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{AttemptCase::*, TxnFacts, TxnWay::*};
+    use super::{AttemptStrategy::*, TxnPath::*, TxnPathInputs};
 
     #[test]
     fn a_request_takes_the_first_way_that_fits() {
@@ -88,7 +88,7 @@ mod tests {
             ("read-only", OwnAttempt(Direct)),
             ("forwardable", OwnAttempt(Direct)),
         ] {
-            let request = TxnFacts {
+            let request = TxnPathInputs {
                 is_read_only: facts.contains("read-only"),
                 is_independent: facts.contains("independent"),
                 has_failed: facts.contains("failed"),

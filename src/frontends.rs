@@ -1,11 +1,11 @@
 //! The frontends for clients: opened one by one, closed together.
 
-use super::files::DescriptorBudget;
+use super::fd_budget::FdBudget;
 use anyhow::Context;
 use futures::future::{maybe_done, try_join_all};
-use rangekv_frontend::http::routes::StatusSite;
+use rangekv_frontend::http::routes::StatusServerState;
 use rangekv_frontend::http::server::CLOSE_DELAY;
-use rangekv_frontend::redis::info::NodeInfo;
+use rangekv_frontend::redis::info::RedisInfoProvider;
 use rangekv_frontend::{dynamo, kv};
 use rangekv_net::acceptor::Acceptor;
 use rangekv_node::sentinel;
@@ -56,7 +56,7 @@ impl Frontends {
         dynamo: Option<(Acceptor, AllowedOrigins, dynamo::SignatureVerifier)>,
         kv: Option<(Acceptor, bool)>,
         here: &LocalStoreHandle,
-        site: &StatusSite,
+        site: &StatusServerState,
     ) -> Self {
         let dynamo = dynamo.map(|(listener, pages, verifier)| {
             let counters = site.dynamo.clone();
@@ -82,13 +82,13 @@ impl Frontends {
         &mut self,
         listener: Acceptor,
         node: &Arc<RunningNode>,
-        site: &StatusSite,
+        site: &StatusServerState,
         places: Vec<ThreadResources>,
         config: session::Config,
         password: Option<PasswordHash>,
     ) -> anyhow::Result<()> {
         self.redis_port = Some(listener.hold_open().context("the Redis port")?);
-        let info = Arc::new(NodeInfo::new(node.clone()));
+        let info = Arc::new(RedisInfoProvider::new(node.clone()));
         let mut frontend =
             RedisFrontend::new(config, node.cache.clone(), node.transactions.clone(), info);
         frontend.set_hub(node.hub.clone());
@@ -162,7 +162,7 @@ impl Frontends {
 /// The settings of the Redis frontend. Up to `replies_bytes` may wait for one client.
 pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Config {
     let usual = session::Config::default();
-    let clients_possible = DescriptorBudget::of_this_process().clients;
+    let clients_possible = FdBudget::of_this_process().clients;
     if clients_possible < usual.clients_max {
         tracing::warn!(
             clients_possible,

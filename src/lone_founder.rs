@@ -12,7 +12,7 @@ use rangekv_node::identity::membership::Membership;
 use rangekv_node::identity::{self, is_loopback, FirstStartMode, FORMAT};
 use rangekv_node::world::DataDirFiles;
 use rangekv_runtime::clock::wall_ms;
-use rangekv_runtime::interfaces::is_network_up;
+use rangekv_runtime::network_status::is_network_up;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::world::RealWorld;
 use serde::{Deserialize, Serialize};

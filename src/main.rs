@@ -1,18 +1,18 @@
 //! The `rangekv` binary: reads the command line, and hands over to a command of [`rangekv_cli`] or starts a node.
 //!
-//! [`entry`] gives a node's process a runtime, a log and signals. [`process`] runs the node from its start to its end: first its
-//! [`ports`] are opened, last its [`frontends`] for clients, as many as the limit of open [`files`] allows.
+//! [`start`] gives a node's process a runtime, a log and signals. [`process`] runs the node from its start to its end: first its
+//! [`ports`] are opened, last its [`frontends`] for clients, as many as the [`fd_budget`] allows.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "the shell: owns sockets, disks, threads and clocks, see clippy.toml"
 )]
 
-mod entry;
 mod process;
+mod start;
 
 mod audit;
-mod files;
+mod fd_budget;
 mod frontends;
 mod lone_founder;
 mod password;
@@ -60,7 +60,7 @@ fn run(plan: Result<StartOptions, UsageError>, file: Option<ConfigFile>) -> Exit
         (Err(invalid), None) => return invalid.exit(),
     };
     match start.settle() {
-        Ok(()) => entry::start(start.options, start.log_format),
+        Ok(()) => start::start(start.options, start.log_format),
         Err(why) => exit_code(Err(why)),
     }
 }

@@ -1,11 +1,11 @@
 //! The ports of a node, opened before anything else, and the addresses that others are told.
 
-use super::files::DescriptorBudget;
-use rangekv_net::acceptor::budget::ConnectionQuota;
+use super::fd_budget::FdBudget;
+use rangekv_net::acceptor::fd_budget::ConnectionQuota;
 use rangekv_net::acceptor::{Acceptor, ConnectionRules};
 use rangekv_net::listen::{bind, ListenAddress};
-use rangekv_net::tls::{Tls, HTTP1, HTTP2, LINK};
-use rangekv_node::identity::membership::Addresses;
+use rangekv_net::tls::{TlsContext, HTTP1, HTTP2, LINK};
+use rangekv_node::identity::membership::StoreAddresses;
 use rangekv_pd::state::StoreRole;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::with_causes;
@@ -25,7 +25,7 @@ pub struct OpenPorts {
     /// Keys and values over HTTP.
     pub kv: Option<Acceptor>,
     /// Where others reach them.
-    pub addresses: Addresses,
+    pub addresses: StoreAddresses,
     /// Where `kv` is reached: told to whoever starts the node, and to no other store.
     pub kv_address: Option<String>,
     /// Their quotas of connections.
@@ -51,7 +51,7 @@ impl OpenPorts {
     /// machine.
     pub async fn open(
         options: &NodeOptions,
-        tls: Option<Arc<Tls>>,
+        tls: Option<Arc<TlsContext>>,
         remote: bool,
     ) -> anyhow::Result<Self> {
         let serves_clients = options.role == StoreRole::Store;
@@ -74,7 +74,7 @@ impl OpenPorts {
             Some(listener) => advertised(listener, listen, remote),
             None => Ok(String::new()),
         };
-        let addresses = Addresses {
+        let addresses = StoreAddresses {
             zone: options.zone.clone(),
             grpc: advertised(&grpc, &options.grpc, remote)?,
             redis: told(&redis, &options.redis)?,
@@ -105,8 +105,8 @@ impl OpenPorts {
 }
 
 /// The rules of the ports, in the order of [`OpenPorts`].
-fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [ConnectionRules; 5] {
-    let budget = DescriptorBudget::of_this_process();
+fn rules(options: &NodeOptions, tls: Option<Arc<TlsContext>>) -> [ConnectionRules; 5] {
+    let budget = FdBudget::of_this_process();
     let [links, redis, dynamo, kv] = ConnectionQuota::shared(budget.clients, budget.margin);
     // Unauthenticated connections leave most of a quota to others.
     let unauthenticated_max =

@@ -14,7 +14,7 @@ use super::security;
 use anyhow::Context;
 use rangekv_cli::terminal::output;
 use rangekv_frontend::grpc::port;
-use rangekv_frontend::http::routes::StatusSite;
+use rangekv_frontend::http::routes::StatusServerState;
 use rangekv_frontend::redis::joining_port;
 use rangekv_frontend::{dynamo, http};
 use rangekv_net::acceptor::Acceptor;
@@ -22,16 +22,16 @@ use rangekv_net::dial::Dialer;
 use rangekv_node::admin::history;
 use rangekv_node::health::monitor;
 use rangekv_node::identity::address_book::AddressBook;
-use rangekv_node::identity::membership::{Addresses, Membership};
+use rangekv_node::identity::membership::{Membership, StoreAddresses};
 use rangekv_node::identity::{is_loopback, DataDir, FirstStartMode, Identity};
 use rangekv_node::world::World;
 use rangekv_proto::StoreId;
 use rangekv_runtime::backup_io::storage::{backup_task, BackupTarget};
-use rangekv_runtime::files::TimedFiles;
+use rangekv_runtime::files::FilesWithTimeout;
 use rangekv_runtime::options::NodeOptions;
-use rangekv_runtime::prepare::{forever, prepare, spawn_all};
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use rangekv_runtime::secure::access::AccessControl;
+use rangekv_runtime::store_setup::{forever, prepare, spawn_all};
 use rangekv_runtime::worker_threads::damaged_files::delete_when_repaired;
 use rangekv_runtime::world::RealWorld;
 use rangekv_store::event::Event;
@@ -112,7 +112,7 @@ pub async fn run(
     let (health, serving) =
         port::serve(ports.grpc, here.clone(), &membership.addresses().http).await?;
     background.spawn(serving);
-    let site = StatusSite::new(&here, started);
+    let site = StatusServerState::new(&here, started);
     if let Some(listener) = ports.http.take() {
         background.spawn(http::server::serve(listener, site.clone()));
     }
@@ -174,7 +174,7 @@ pub async fn run(
 
 /// Starts what a member does besides serving.
 fn start_background_work(
-    (node, site): (&Arc<RunningNode>, &Arc<StatusSite>),
+    (node, site): (&Arc<RunningNode>, &Arc<StatusServerState>),
     backup: Option<BackupTarget>,
     quotas: PortQuotas,
     background: &mut JoinSet<anyhow::Result<()>>,
@@ -200,7 +200,7 @@ fn open_directory(
 ) -> anyhow::Result<(DataDir, AddressBook)> {
     let (mut data, running) = (open_data_dir(options)?, Arc::downgrade(running));
     let is_stuck = move || Some(running.upgrade()?.get()?.machine.is_stuck());
-    data.files = Arc::new(TimedFiles::new(data.files, Box::new(is_stuck)));
+    data.files = Arc::new(FilesWithTimeout::new(data.files, Box::new(is_stuck)));
     if let Some(name) = &options.name {
         data.check_name(name)?;
     }
@@ -311,7 +311,7 @@ async fn end(node: &Arc<RunningNode>, worker: JoinHandle<Worker>) -> anyhow::Res
 fn announce(node: &RunningNode, access: &AccessControl, kv: Option<&str>) {
     let scheme = access.scheme();
     let tls = access.tls.as_ref().map_or("", |_| " (TLS)");
-    let Addresses {
+    let StoreAddresses {
         grpc,
         redis,
         dynamo,

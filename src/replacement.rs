@@ -6,7 +6,7 @@ use anyhow::{anyhow, Context};
 use rangekv_frontend::redis::joining_port;
 use rangekv_net::acceptor::Acceptor;
 use rangekv_node::identity::membership::Membership;
-use rangekv_node::identity::replacement::{leave, Replacement};
+use rangekv_node::identity::replacement::{leave, ReplacementRecord};
 use rangekv_node::identity::{DataDir, FirstStartMode};
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::with_causes;
@@ -21,7 +21,8 @@ use std::sync::Arc;
 /// the node joins under the same name, however it was first started.
 pub fn open_data_dir(options: &mut NodeOptions) -> anyhow::Result<DataDir> {
     let mut data = DataDir::open(&options.data_dir)?;
-    let Some(replacement) = Replacement::read(&*data.files)?.filter(|it| it.is_removed) else {
+    let Some(replacement) = ReplacementRecord::read(&*data.files)?.filter(|it| it.is_removed)
+    else {
         return Ok(data);
     };
     if data.identity() == Some(&replacement.old) {

@@ -9,8 +9,8 @@ use rangekv_node::identity::FirstStartMode;
 use rangekv_pd::state::StoreRole;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::secure::dir::{stem, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD};
-use rangekv_runtime::secure::issue;
-use rangekv_runtime::secure::watch::CredentialWatcher;
+use rangekv_runtime::secure::issue_certs;
+use rangekv_runtime::secure::reload::CredentialWatcher;
 
 /// Makes a store ask for the password and the access key in its directory, unless it was given others.
 pub fn use_secrets(options: &mut NodeOptions) {
@@ -55,7 +55,7 @@ pub fn open(
             "--secure '{shown}' holds no {CA}, and all nodes need the same one. On one machine, run `rangekv cert \
              create-ca DIR` once, then `rangekv cert create-node DIR {name} HOST --out OTHER`, and copy OTHER here"
         );
-        issue::create_authority(dir)?;
+        issue_certs::create_authority(dir)?;
         tracing::info!(dir = %shown, "made a certificate authority and the first administrator's secrets");
     }
     let file = format!("{}.crt", stem(&me));
@@ -65,7 +65,7 @@ pub fn open(
             "--secure '{shown}' holds no {file}: `rangekv cert create-node DIR {name} HOST` makes it"
         );
         let hosts = hosts(options);
-        issue::create_certificate(dir, dir, &me, &hosts, issue::DAYS)?;
+        issue_certs::create_certificate(dir, dir, &me, &hosts, issue_certs::DAYS)?;
         tracing::info!(dir = %shown, file, ?hosts, "made this node's certificate");
     }
     CredentialWatcher::open(secure, me).map(Some)

@@ -12,7 +12,7 @@ const AVERAGE_US: u64 = 1_900_000;
 
 /// Measures the share of its cores or of its processor quota that the process uses.
 #[derive(Default)]
-pub struct CpuUse {
+pub struct CpuUsageMeter {
     last: Option<CpuReading>,
     percent: u64,
 }
@@ -32,7 +32,7 @@ struct CpuLimit {
     throttled_us: u64,
 }
 
-impl CpuUse {
+impl CpuUsageMeter {
     /// The recent use, from 0 to 100; 0 if the kernel does not say. A quota may change while the process runs.
     pub fn percent(&mut self) -> u64 {
         let at_us = clock::mono_ns() / 1_000;

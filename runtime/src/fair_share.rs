@@ -6,7 +6,7 @@
 
 use crate::clock;
 use parking_lot::Mutex;
-use rangekv_proto::UserTag;
+use rangekv_proto::UserNameHash;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -23,14 +23,14 @@ const PREEMPTION_NS: u64 = 2_000_000_000;
 /// The user who owns some slow work.
 #[derive(Clone)]
 pub struct WorkOwner {
-    pub user: UserTag,
+    pub user: UserNameHash,
     /// Whether anybody still waits for the result. Once false, it stays so.
     pub is_waiting: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl WorkOwner {
     /// The owner of work that is never cancelled.
-    pub fn uncancellable(user: UserTag) -> WorkOwner {
+    pub fn uncancellable(user: UserNameHash) -> WorkOwner {
         let is_waiting = Arc::new(|| true);
         WorkOwner { user, is_waiting }
     }
@@ -40,7 +40,7 @@ impl WorkOwner {
 pub struct FairShareScheduler {
     processors: usize,
     /// Only users with running work. Each thread locks it once in a slice.
-    users: Mutex<BTreeMap<UserTag, UserAccount>>,
+    users: Mutex<BTreeMap<UserNameHash, UserAccount>>,
 }
 
 #[derive(Default)]
@@ -87,7 +87,7 @@ impl FairShareScheduler {
     }
 
     /// The number of threads of each user who has any.
-    pub fn threads(&self) -> BTreeMap<UserTag, usize> {
+    pub fn threads(&self) -> BTreeMap<UserNameHash, usize> {
         let users = self.users.lock();
         BTreeMap::from_iter(users.iter().map(|(user, it)| (*user, it.running.len())))
     }
@@ -95,7 +95,7 @@ impl FairShareScheduler {
     /// Charges a user for a slice. Returns when its thread may go on; `None` if the user has no more threads than processors.
     ///
     /// Slices are measured by the wall clock. That bounds the user's runnable threads, however busy the machine is otherwise.
-    fn charge(&self, user: UserTag, slice_ns: u64, now_ns: u64) -> Option<u64> {
+    fn charge(&self, user: UserNameHash, slice_ns: u64, now_ns: u64) -> Option<u64> {
         let mut users = self.users.lock();
         let all: usize = users.values().map(|it| it.running.len()).sum();
         let equal = self.processors.checked_div(users.len())?.max(1);
@@ -112,7 +112,7 @@ impl FairShareScheduler {
     }
 
     /// Preempts the largest work of the user with the most memory, if that is more than `user` would have with `bytes` more.
-    fn preempt_for(&self, user: UserTag, bytes: usize) -> Option<()> {
+    fn preempt_for(&self, user: UserNameHash, bytes: usize) -> Option<()> {
         let of_work = |work: &Arc<ScheduledWork>| work.reserved_bytes.load(Relaxed);
         let of_user = |account: &UserAccount| account.running.iter().map(of_work).sum::<usize>();
         let users = self.users.lock();
@@ -129,13 +129,13 @@ impl FairShareScheduler {
 impl WorkRegistration {
     /// Does the work on this thread.
     pub fn run<T>(self, work: impl FnOnce() -> T) -> T {
-        struct RestoreOnDrop(Option<Arc<ScheduledWork>>);
-        impl Drop for RestoreOnDrop {
+        struct CurrentWorkGuard(Option<Arc<ScheduledWork>>);
+        impl Drop for CurrentWorkGuard {
             fn drop(&mut self) {
                 CURRENT.set(self.0.take());
             }
         }
-        let _outer = RestoreOnDrop(CURRENT.replace(Some(self.0.clone())));
+        let _outer = CurrentWorkGuard(CURRENT.replace(Some(self.0.clone())));
         SLICE_BEGAN_NS.set(clock::mono_ns());
         work()
     }
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     fn register(shares: &Arc<FairShareScheduler>, name: &str) -> WorkRegistration {
-        shares.register(WorkOwner::uncancellable(UserTag::of(name.as_bytes())))
+        shares.register(WorkOwner::uncancellable(UserNameHash::of(name.as_bytes())))
     }
 
     #[test]
@@ -232,7 +232,7 @@ mod tests {
             let shares = FairShareScheduler::new(8);
             let names = [vec!["a"; own], vec!["b"; others]].concat();
             let running = Vec::from_iter(names.iter().map(|name| register(&shares, name)));
-            assert_eq!(shares.charge(UserTag::of(b"a"), 280, 280), paid);
+            assert_eq!(shares.charge(UserNameHash::of(b"a"), 280, 280), paid);
             drop(running);
             assert!(shares.threads().is_empty());
         }

@@ -21,17 +21,17 @@ const POLLS_MAX: usize = 50;
 type StuckProbe = Box<dyn Fn() -> Option<bool> + Send + Sync>;
 
 /// The small files of the data directory, with writes that time out when the disk hangs.
-pub struct TimedFiles {
+pub struct FilesWithTimeout {
     files: Arc<dyn DataDirFiles>,
     is_stuck: StuckProbe,
     /// The result of the write that was given up last.
     abandoned: Mutex<Option<Receiver<io::Result<()>>>>,
 }
 
-impl TimedFiles {
+impl FilesWithTimeout {
     /// Limits the time of writes to `files`.
     pub fn new(files: Arc<dyn DataDirFiles>, is_stuck: StuckProbe) -> Self {
-        TimedFiles {
+        FilesWithTimeout {
             files,
             is_stuck,
             abandoned: Mutex::default(),
@@ -39,7 +39,7 @@ impl TimedFiles {
     }
 }
 
-impl DataDirFiles for TimedFiles {
+impl DataDirFiles for FilesWithTimeout {
     fn path(&self) -> &Path {
         self.files.path()
     }

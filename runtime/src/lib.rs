@@ -2,7 +2,7 @@
 //!
 //! In reading order: [`options`] is what a node is told at its start, and [`world`] what it gets from its process.
 //! [`worker_threads`] own its replicas, and [`snapshots`] travel between stores. [`transport`] keeps links to the other stores, and
-//! [`stores`] sends requests to any store. [`prepare`] puts all of that together, and [`running_node`] is the result.
+//! [`store_sender`] sends requests to any store. [`store_setup`] puts all of that together, and [`running_node`] is the result.
 //!
 //! [`backup_io`] connects backups to directories and S3, [`secure`] has certificates and roles, and [`trace`] exports spans.
 
@@ -19,12 +19,12 @@ pub mod options;
 pub mod world;
 
 pub mod snapshots;
-pub mod stores;
+pub mod store_sender;
 pub mod transport;
 pub mod worker_threads;
 
-pub mod prepare;
 pub mod running_node;
+pub mod store_setup;
 
 pub mod backup_io;
 pub mod secure;
@@ -33,12 +33,12 @@ pub mod trace;
 pub mod clock;
 pub mod cors;
 mod cpu;
-pub mod exports;
+pub mod export_process;
 mod fair_share;
 pub mod files;
-pub mod interfaces;
 pub mod log;
 pub mod memory;
+pub mod network_status;
 mod notices;
 pub mod procfs;
 pub mod pubsub;

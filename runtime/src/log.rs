@@ -1,6 +1,6 @@
 //! The log, on standard error. A line that can't be written is lost, and the node goes on.
 
-use crate::recent_log::RecentLog;
+use crate::recent_log::RecentLogLines;
 use clap::ValueEnum;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal};
@@ -31,20 +31,24 @@ pub fn log(format: LogFormat) {
         .log_internal_errors(false)
         .with_writer(io::stderr);
     match format {
-        LogFormat::Text => builder.with_target(false).finish().with(RecentLog).init(),
+        LogFormat::Text => builder
+            .with_target(false)
+            .finish()
+            .with(RecentLogLines)
+            .init(),
         LogFormat::Json => builder
             .json()
             .flatten_event(true)
             .finish()
-            .with(RecentLog)
+            .with(RecentLogLines)
             .init(),
     }
 }
 
 /// The files that standard output and standard error were redirected to, by the names that they had at the start.
-pub struct LogFiles(Vec<(RawFd, PathBuf)>);
+pub struct StdioLogFiles(Vec<(RawFd, PathBuf)>);
 
-impl LogFiles {
+impl StdioLogFiles {
     /// Leaves out terminals, pipes and sockets.
     pub fn find() -> Self {
         let named = |fd| {
@@ -52,7 +56,7 @@ impl LogFiles {
             (path.is_absolute() && path.is_file()).then_some((fd, path))
         };
         let streams = [io::stdout().as_raw_fd(), io::stderr().as_raw_fd()];
-        LogFiles(streams.into_iter().filter_map(named).collect())
+        StdioLogFiles(streams.into_iter().filter_map(named).collect())
     }
 
     /// Opens the files again, and creates those that were moved away. After a failure, the old file stays in use.

@@ -5,11 +5,11 @@
 //! waiting requests, and replies that a client has not read. By default the sum is at most five eighths of the usable
 //! memory, and a quarter more with search indexes.
 //!
-//! Most bounds are per client or per range, and there may be many of both. So [`MemoryWatch`] looks at the process as a
+//! Most bounds are per client or per range, and there may be many of both. So [`MemoryMonitor`] looks at the process as a
 //! whole. When memory is short, the store refuses clients' requests, before the kernel would end the process.
 //!
 //! Work that has begun can still grow. So it asks first. A connection with large buffers asks before each step
-//! ([`MemoryWatch::has_memory_for`]). Work that runs beside other work holds a [`Reservation`], so that no two count on the same
+//! ([`MemoryMonitor::has_memory_for`]). Work that runs beside other work holds a [`Reservation`], so that no two count on the same
 //! free bytes: a slow evaluation, a large reply on a link, a transaction across ranges, a [request](rangekv_node::request_memory) over HTTP.
 
 use super::fair_share;
@@ -140,7 +140,7 @@ const RESERVATIONS_PERCENT: u64 = 80;
 ///
 /// Only memory of this process counts. Mapped files don't, since the kernel can take their pages back.
 #[derive(Default)]
-pub struct MemoryWatch {
+pub struct MemoryMonitor {
     usable_bytes: u64,
     used_bytes: AtomicU64,
     /// When [`used_now`](Self::used_now) last measured, monotonic ns.
@@ -154,12 +154,12 @@ pub struct MemoryWatch {
     above_ns: AtomicU64,
 }
 
-impl MemoryWatch {
+impl MemoryMonitor {
     /// Watches this process. If the system does not say how much memory it may use, memory is never short.
     pub fn new() -> Arc<Self> {
-        Arc::new(MemoryWatch {
+        Arc::new(MemoryMonitor {
             usable_bytes: procfs::usable_memory().unwrap_or(u64::MAX),
-            ..MemoryWatch::default()
+            ..MemoryMonitor::default()
         })
     }
 
@@ -339,7 +339,7 @@ impl MemoryWatch {
     }
 }
 
-impl MemoryPool for MemoryWatch {
+impl MemoryPool for MemoryMonitor {
     fn take(&self, bytes: usize) -> bool {
         fair_share::reserve(bytes, || {
             // Added first: of two threads that ask at once, at least one sees the other's bytes.
@@ -427,9 +427,9 @@ mod tests {
 
     #[test]
     fn requests_are_refused_until_there_is_clearly_enough_memory_again() {
-        let watch = MemoryWatch {
+        let watch = MemoryMonitor {
             usable_bytes: 400 * MIB,
-            ..MemoryWatch::default()
+            ..MemoryMonitor::default()
         };
         for (used, short) in [(339, false), (341, true), (310, true), (299, false)] {
             watch.note(used * MIB, 0);
@@ -445,7 +445,7 @@ mod tests {
         watch.note(350 * MIB, 9 * SETTLED_NS);
         let failure = watch.failure().unwrap();
         assert!(failure.contains("350 of 400 MiB"), "{failure}");
-        let unlimited = MemoryWatch::new();
+        let unlimited = MemoryMonitor::new();
         unlimited.note(1 << 20, 0);
         assert!(!unlimited.is_short());
     }
@@ -454,9 +454,9 @@ mod tests {
     fn threads_never_reserve_the_same_bytes() {
         // Far more than the tests use. Two reservations of a third fit, and three don't.
         const THIRD: u64 = 1 << 40;
-        let watch = Arc::new(MemoryWatch {
+        let watch = Arc::new(MemoryMonitor {
             usable_bytes: 3 * THIRD,
-            ..MemoryWatch::default()
+            ..MemoryMonitor::default()
         });
         let (held, granted) = (AtomicU64::new(0), AtomicU64::new(0));
         let ask = || {
@@ -505,9 +505,9 @@ mod tests {
         assert_eq!(cache(4096, 1024), 1024);
         for mib in [512, 1024, 4096, 64 << 10] {
             let budget = MemoryBudgets::of(Some(mib * MIB), Some(1 << 40));
-            let full = MemoryWatch {
+            let full = MemoryMonitor {
                 usable_bytes: mib * MIB,
-                ..MemoryWatch::default()
+                ..MemoryMonitor::default()
             };
             full.short.store(true, Ordering::Relaxed);
             full.note(budget.cache + budget.beside_cache(), 0);

@@ -5,7 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 use rangekv_proto::{ReplySink, Response};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router_redis::pubsub::events::EventForwarder;
 use rangekv_router_redis::pubsub::PubSubHub;
 use rangekv_router_redis::pubsub::PubSubRequest;
@@ -24,7 +24,7 @@ const BATCH_BYTES: usize = 64 << 10;
 /// How often this node greets the others.
 const GREET_EVERY: Duration = Duration::from_secs(1);
 
-enum ForwarderInput {
+enum KeyNoticeEvent {
     /// From the worker.
     Notice(u64, Bytes),
     /// An answer to the event forwarder.
@@ -38,7 +38,7 @@ struct NoticeBacklog {
     has_dropped: AtomicBool,
 }
 
-struct NoticeSender(Sender<ForwarderInput>, Arc<NoticeBacklog>);
+struct NoticeSender(Sender<KeyNoticeEvent>, Arc<NoticeBacklog>);
 
 impl ReplySink for NoticeSender {
     fn complete(&self, token: u64, response: Response) {
@@ -47,7 +47,7 @@ impl ReplySink for NoticeSender {
         let NoticeSender(thread, load) = self;
         let length = notice.len();
         if load.bytes.fetch_add(length, Ordering::Relaxed) > WAITING_MAX
-            || thread.send(ForwarderInput::Notice(token, notice)).is_err()
+            || thread.send(KeyNoticeEvent::Notice(token, notice)).is_err()
         {
             load.bytes.fetch_sub(length, Ordering::Relaxed);
             load.has_dropped.store(true, Ordering::Relaxed);
@@ -58,12 +58,12 @@ impl ReplySink for NoticeSender {
     fn at_work(&self, _: u64) {}
 }
 
-struct AnswerSink(Sender<ForwarderInput>);
+struct NoticeReplySink(Sender<KeyNoticeEvent>);
 
-impl ReplySink for AnswerSink {
+impl ReplySink for NoticeReplySink {
     fn complete(&self, token: u64, response: Response) {
         // The thread ends with the process.
-        drop(self.0.send(ForwarderInput::Answer(token, response)));
+        drop(self.0.send(KeyNoticeEvent::Answer(token, response)));
     }
 
     /// Other nodes answer at once.
@@ -73,12 +73,12 @@ impl ReplySink for AnswerSink {
 /// Starts the thread, and has the worker of `stores` tell it what is wanted. It ends with the process.
 pub fn start(
     hub: &Arc<PubSubHub>,
-    stores: Arc<dyn Stores>,
+    stores: Arc<dyn StoreSender>,
     shared: &StoreShared,
 ) -> io::Result<()> {
     let (send, heard) = channel();
     let load = Arc::<NoticeBacklog>::default();
-    let answers = Arc::new(AnswerSink(send.clone()));
+    let answers = Arc::new(NoticeReplySink(send.clone()));
     let forwarder = EventForwarder::new(hub.clone(), stores, answers);
     let from_worker = Arc::new(NoticeSender(send, load.clone()));
     let notices = WriteNotifier::new(hub.peer_subscriptions.subscriptions(), from_worker);
@@ -88,7 +88,7 @@ pub fn start(
     super::spawn_thread("notices", move || run(&forwarder, &heard, &load))
 }
 
-fn run(forwarder: &EventForwarder, heard: &Receiver<ForwarderInput>, load: &NoticeBacklog) {
+fn run(forwarder: &EventForwarder, heard: &Receiver<KeyNoticeEvent>, load: &NoticeBacklog) {
     let mut greeted = Instant::now();
     loop {
         let left = GREET_EVERY.saturating_sub(greeted.elapsed());
@@ -114,7 +114,7 @@ fn run(forwarder: &EventForwarder, heard: &Receiver<ForwarderInput>, load: &Noti
 fn take_in(
     forwarder: &EventForwarder,
     load: &NoticeBacklog,
-    all: impl Iterator<Item = ForwarderInput>,
+    all: impl Iterator<Item = KeyNoticeEvent>,
 ) {
     let mut together: Option<(u64, BytesMut)> = None;
     let pass_on = |kind: u64, bytes: BytesMut| {
@@ -129,8 +129,8 @@ fn take_in(
     };
     for heard in all {
         let (kind, notice) = match heard {
-            ForwarderInput::Notice(kind, notice) => (kind, notice),
-            ForwarderInput::Answer(token, response) => {
+            KeyNoticeEvent::Notice(kind, notice) => (kind, notice),
+            KeyNoticeEvent::Answer(token, response) => {
                 forwarder.on_response(token, &response);
                 continue;
             }

@@ -21,7 +21,7 @@ const BATCH_MAX: usize = 256;
 
 /// The queue of a thread that hands other nodes' Pub/Sub messages to this node's subscribers.
 pub struct InboundPubSub {
-    messages: Sender<Message>,
+    messages: Sender<InboundPublish>,
     /// The number of each store's newest link.
     links: Mutex<BTreeMap<StoreId, Arc<AtomicU64>>>,
 }
@@ -30,13 +30,13 @@ pub struct InboundPubSub {
 ///
 /// What is left on a link when the next one of the same store is open is not handed out: it
 /// would come after what its publishers have published since.
-pub struct IncomingLink {
-    messages: Sender<Message>,
+pub struct PubSubLink {
+    messages: Sender<InboundPublish>,
     newest: Arc<AtomicU64>,
     number: u64,
 }
 
-struct Message {
+struct InboundPublish {
     newest: Arc<AtomicU64>,
     number: u64,
     ask: PeerCall,
@@ -61,11 +61,20 @@ impl InboundPubSub {
         })
     }
 
+    /// A link for messages whose order does not matter. It supersedes no other link.
+    pub fn unordered_link(&self) -> PubSubLink {
+        PubSubLink {
+            messages: self.messages.clone(),
+            newest: Arc::default(),
+            number: 0,
+        }
+    }
+
     /// A store has opened a link.
-    pub fn link(&self, from: StoreId) -> IncomingLink {
+    pub fn link(&self, from: StoreId) -> PubSubLink {
         let newest = self.links.lock().entry(from).or_default().clone();
         let number = newest.fetch_add(1, Ordering::Relaxed) + 1;
-        IncomingLink {
+        PubSubLink {
             messages: self.messages.clone(),
             newest,
             number,
@@ -73,10 +82,10 @@ impl InboundPubSub {
     }
 }
 
-impl IncomingLink {
+impl PubSubLink {
     /// A message, and who hears what became of it.
     pub fn push(&self, ask: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
-        let message = Message {
+        let message = InboundPublish {
             newest: self.newest.clone(),
             number: self.number,
             ask,
@@ -94,7 +103,7 @@ fn hand_out(
     hub: &PubSubHub,
     metadata: &MetadataCache,
     eviction: &EvictionState,
-    received: &Receiver<Message>,
+    received: &Receiver<InboundPublish>,
 ) {
     let mut answered: Vec<Arc<dyn ReplySink>> = Vec::new();
     while let Ok(first) = received.recv() {
@@ -124,7 +133,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use rangekv_proto::Response;
-    use rangekv_router_redis::pubsub::{PeerAnswer, PubSubRequest};
+    use rangekv_router_redis::pubsub::{PubSubRequest, PubSubResponse};
     use std::sync::mpsc;
 
     struct Answers(mpsc::Sender<(u64, Response)>);
@@ -156,7 +165,7 @@ mod tests {
             link.push(ask.clone(), &sink, token as u64);
         }
         new.push(PeerCall::PubSub(Bytes::from_static(b"\xff")), &sink, 4);
-        let nothing = PeerAnswer::Names(Vec::new()).encode();
+        let nothing = PubSubResponse::Names(Vec::new()).encode();
         for token in 0..5 {
             let (answered, response) = answered.recv().unwrap();
             assert_eq!(answered, token);

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use rangekv_model::quarantine::{self, Fingerprint};
 use rangekv_proto::hex::hex;
 use rangekv_proto::{PeerCall, RequestError, Response};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;

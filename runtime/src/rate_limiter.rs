@@ -38,11 +38,11 @@ pub fn least_rate(may_wait: bool) -> u64 {
 
 /// Limits the bytes per second of background work, at a rate that follows the clients' load.
 pub struct RateLimiter {
-    pace: Mutex<RateState>,
+    pace: Mutex<RateLimiterState>,
     mailbox: Arc<Mailbox>,
 }
 
-struct RateState {
+struct RateLimiterState {
     rate_min: u64,
     rate_max: u64,
     rate: u64,
@@ -58,7 +58,7 @@ impl RateLimiter {
     pub fn new(rates: RangeInclusive<u64>, mailbox: Arc<Mailbox>) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(RateLimiter {
-            pace: Mutex::new(RateState::new(rates, now)),
+            pace: Mutex::new(RateLimiterState::new(rates, now)),
             mailbox,
         })
     }
@@ -76,10 +76,10 @@ impl RateLimiter {
     }
 }
 
-impl RateState {
+impl RateLimiterState {
     fn new(rates: RangeInclusive<u64>, now: Instant) -> Self {
         let (rate_min, rate_max) = rates.into_inner();
-        RateState {
+        RateLimiterState {
             rate_min,
             rate_max,
             rate: (rate_max / 4).max(rate_min),
@@ -127,13 +127,13 @@ impl RateState {
 
 /// How quickly the log grows.
 #[derive(Default)]
-pub struct LogGrowth {
+pub struct RaftLogGrowth {
     /// When it was last measured, monotonic ns, and the bytes written until then.
     measured: (u64, u64),
     rate: u64,
 }
 
-impl LogGrowth {
+impl RaftLogGrowth {
     /// Bytes per second, if `bytes` have been written until `now_ns`.
     pub fn rate(&mut self, now_ns: u64, bytes: u64) -> u64 {
         let (then_ns, before) = self.measured;
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn what_passes_is_spaced_out_and_idle_time_is_no_credit() {
         let now = Instant::now();
-        let mut pace = RateState::new(RATE_MIN..=40 * MB, now);
+        let mut pace = RateLimiterState::new(RATE_MIN..=40 * MB, now);
         let mut wait_ms = |bytes, rate_min, at| pace.reserve(bytes, rate_min, at).as_millis();
         assert_eq!(wait_ms(5 * MB, RATE_MIN, now), 0);
         assert_eq!(wait_ms(32 * MB, RATE_AT_RISK, now), 0);
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn long_urgent_work_does_not_starve_other_work() {
         let mut now = Instant::now();
-        let mut pace = RateState::new(RATE_MIN..=RATE_AT_RISK, now);
+        let mut pace = RateLimiterState::new(RATE_MIN..=RATE_AT_RISK, now);
         for _ in 0..100 {
             for _ in 0..32 {
                 now += pace.reserve(MB, RATE_AT_RISK, now);
@@ -186,7 +186,7 @@ mod tests {
         let now = Instant::now();
         // It lies below the least rate.
         let setting = 2 * MB;
-        let mut pace = RateState::new(RATE_MIN..=setting, now);
+        let mut pace = RateLimiterState::new(RATE_MIN..=setting, now);
         pace.reserve(4 * MB, RATE_AT_RISK, now);
         assert_eq!(pace.reserve(1, RATE_MIN, now).as_secs(), 2);
     }
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn the_rate_follows_the_clients() {
         let mut now = Instant::now();
-        let mut pace = RateState::new(RATE_MIN..=256 * MB, now);
+        let mut pace = RateLimiterState::new(RATE_MIN..=256 * MB, now);
         let mut after = |steps: u32, is_strained| {
             for _ in 0..steps {
                 now += STEP;
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn the_rate_is_that_of_the_last_whole_measurement() {
-        let mut growth = LogGrowth::default();
+        let mut growth = RaftLogGrowth::default();
         assert_eq!(growth.rate(100 * MEASURE_NS, 5_000), 50);
         assert_eq!(growth.rate(100 * MEASURE_NS + 1, 6_000), 50);
         assert_eq!(growth.rate(102 * MEASURE_NS, 9_000), 2_000);

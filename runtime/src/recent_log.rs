@@ -14,9 +14,9 @@ const LINE_CHARS_MAX: usize = 400;
 static LINES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
 /// Keeps the lines from `info` up. Those for debugging, and those of scripts, may quote what clients have sent.
-pub struct RecentLog;
+pub struct RecentLogLines;
 
-impl<S: Subscriber> Layer<S> for RecentLog {
+impl<S: Subscriber> Layer<S> for RecentLogLines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let level = *event.metadata().level();
         if level > Level::INFO || event.metadata().name() == "script" {

@@ -1,11 +1,11 @@
 //! A [`Node`] in a real process: the node, and the threads and links that services and frontends share.
 
-use super::exports::ExportRunner;
+use super::export_process::ExportRunner;
 use super::pubsub::InboundPubSub;
 use super::search::SearchService;
 use super::snapshots::receive::SnapshotReceiver;
-use super::stores::NodeStores;
-use super::worker_threads::disk::DiskWatch;
+use super::store_sender::NodeStoreSender;
+use super::worker_threads::disk_space::DiskSpaceMonitor;
 use super::worker_threads::mailbox::Mailbox;
 use super::world::RealWorld;
 use crate::secure::access::AccessControl;
@@ -27,7 +27,7 @@ pub struct RunningNode {
     pub node: Arc<Node>,
     /// The node's world.
     pub process: Arc<RealWorld>,
-    pub disk: Arc<DiskWatch>,
+    pub disk: Arc<DiskSpaceMonitor>,
     pub exports: ExportRunner,
     /// Whether the node was started with `--backup-to`.
     pub has_backup_target: bool,
@@ -36,7 +36,7 @@ pub struct RunningNode {
     /// Links that the worker reads.
     pub worker: Arc<PollRegistrar>,
     /// The way to all stores.
-    pub stores: Arc<NodeStores>,
+    pub stores: Arc<NodeStoreSender>,
     /// Snapshots from other stores.
     pub snapshots: Arc<SnapshotReceiver>,
     /// The subscriptions of this node's clients.

@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 use rangekv_backup::closed_scopes::ClosedScopes;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::search::SearchInvocation;
-use rangekv_model_search::{Indexes, SearchModel};
+use rangekv_model_search::{SearchModel, StoreIndexes};
 use rangekv_node::client::{Client, RouteTarget};
 use rangekv_node::search::{announce, indexed_databases};
 use rangekv_proto::reservation::Reservation;
-use rangekv_proto::{RangeId, StoreId, UserTag};
+use rangekv_proto::{RangeId, StoreId, UserNameHash};
 use rangekv_router::client::ClusterClient;
 use rangekv_router_redis::session::router_error;
 use rangekv_router_search::{follow_catalogs, SearchCoordinator, SearchNode};
@@ -41,28 +41,28 @@ const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 const FIRST_ROUNDS: u32 = 5;
 
 /// A thread's name, its niceness as nice(1) takes it, and its work.
-type IndexThreadSpec = (&'static str, i32, fn(&Indexes));
+type IndexThreadSpec = (&'static str, i32, fn(&StoreIndexes));
 
 /// Searches wait for what the first thread leaves undone. Nobody waits for a merge or a graph.
 const KEEPERS: [IndexThreadSpec; 3] = [
     ("indexes", 5, |indexes| while indexes.refresh() {}),
-    ("segments", 10, Indexes::merge),
-    ("graphs", 15, Indexes::build_graphs),
+    ("segments", 10, StoreIndexes::merge),
+    ("graphs", 15, StoreIndexes::build_graphs),
 ];
 
 /// This node's part in search: its shards of the indexes, and the entry point of `FT.*` commands.
 pub struct SearchService {
     /// The shards of this store's replicas.
-    pub indexes: Arc<Indexes>,
+    pub indexes: Arc<StoreIndexes>,
     coordinator: SearchCoordinator,
     /// See [`SEARCHES_PER_USER`].
-    permits: Mutex<BTreeMap<UserTag, Arc<Semaphore>>>,
+    permits: Mutex<BTreeMap<UserNameHash, Arc<Semaphore>>>,
 }
 
 impl SearchService {
     /// Shards may take `memory_bytes`, and have their files in `directory`.
     pub fn new(journals: StoreJournals, directory: PathBuf, memory_bytes: usize) -> SearchService {
-        let indexes = Indexes::new(Box::new(journals), Some(directory), memory_bytes);
+        let indexes = StoreIndexes::new(Box::new(journals), Some(directory), memory_bytes);
         SearchService {
             indexes: Arc::new(indexes),
             coordinator: SearchCoordinator::new(rand::random()),
@@ -83,7 +83,7 @@ impl SearchService {
 pub async fn answer(
     node: &RunningNode,
     command: &SearchInvocation,
-    user: UserTag,
+    user: UserNameHash,
     reader: Option<Weak<()>>,
 ) -> Bytes {
     let slow_at_ms = clock::now_ms() + POLL_INTERVAL_MS;
@@ -125,7 +125,7 @@ pub async fn run(node: Arc<RunningNode>) -> anyhow::Result<()> {
         let is_indexing = has_had_files && first_rounds.next().is_some() || indexes.building() > 0;
         let membership_state = &node.heartbeats.membership_state;
         membership_state.is_indexing.store(is_indexing, Relaxed);
-        let searcher = SearchContext::new(&node, WorkOwner::uncancellable(UserTag::default()));
+        let searcher = SearchContext::new(&node, WorkOwner::uncancellable(UserNameHash::default()));
         let indexed = indexed_databases(&node);
         follow_catalogs(indexes, &searcher, &indexed).await;
         if !has_threads && indexes.is_used() {
@@ -140,7 +140,7 @@ pub async fn run(node: Arc<RunningNode>) -> anyhow::Result<()> {
     }
 }
 
-fn start_threads(indexes: &Arc<Indexes>) -> anyhow::Result<()> {
+fn start_threads(indexes: &Arc<StoreIndexes>) -> anyhow::Result<()> {
     for (name, niceness, work) in KEEPERS {
         let indexes = Arc::downgrade(indexes);
         super::spawn_thread(name, move || {

@@ -9,7 +9,7 @@
 //! A store that can't be reached costs its callers nothing. Envelopes to it are dropped, and the worker is
 //! told. Requests are answered at once. A task per store and link keeps trying to connect, also through [relays](rangekv_net::relay).
 
-use super::memory::MemoryWatch;
+use super::memory::MemoryMonitor;
 use super::worker_threads::mailbox::Mailbox;
 use super::world::RealWorld;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use rangekv_net::relay::{self, Relay};
 use rangekv_net::send_queue::SendQueue;
 use rangekv_net::stream::MaybeTlsStream;
 use rangekv_net::OutgoingCall;
-use rangekv_node::identity::address_book::{AddressBook, StoreEntry};
+use rangekv_node::identity::address_book::{AddressBook, AddressBookEntry};
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::identity::{witness, Identity};
 use rangekv_node::rpc;
@@ -62,15 +62,15 @@ pub struct Transport {
     process: Arc<RealWorld>,
     /// Who reads the responses, by [`LinkIndex`].
     readers: Vec<Arc<PollRegistrar>>,
-    memory: Arc<MemoryWatch>,
-    peers: RwLock<BTreeMap<StoreId, Arc<Peer>>>,
+    memory: Arc<MemoryMonitor>,
+    peers: RwLock<BTreeMap<StoreId, Arc<PeerLinks>>>,
     /// Stores that have opened a stream to this one since the start. Watchers also wake when a link of this store comes up.
     callers: watch::Sender<BTreeSet<StoreId>>,
     /// For each store: how many of its frames have arrived damaged, and when the last one did.
     damage: Mutex<BTreeMap<StoreId, (u64, u64)>>,
 }
 
-struct Peer {
+struct PeerLinks {
     store: StoreId,
     /// By [`LinkIndex`].
     send_queues: Vec<Arc<SendQueue>>,
@@ -79,7 +79,7 @@ struct Peer {
     relay: Mutex<Option<String>>,
 }
 
-impl Peer {
+impl PeerLinks {
     fn is_direct(&self) -> bool {
         self.send_queues[MAIN].is_open() && self.relay.lock().is_none()
     }
@@ -94,7 +94,7 @@ impl Transport {
         (mailbox, shared): (Arc<Mailbox>, Arc<StoreShared>),
         process: Arc<RealWorld>,
         readers: Vec<Arc<PollRegistrar>>,
-        memory: Arc<MemoryWatch>,
+        memory: Arc<MemoryMonitor>,
     ) -> Arc<Self> {
         let transport = Arc::new(Transport {
             me,
@@ -124,7 +124,7 @@ impl Transport {
             return Vec::new();
         };
         all.retain(|store, _| *store != target && self.is_direct(*store));
-        let relay = |(store, entry): (StoreId, StoreEntry)| Relay {
+        let relay = |(store, entry): (StoreId, AddressBookEntry)| Relay {
             greeting: self.me.greeting(store, entry.incarnation),
             name: entry.name,
             address: entry.grpc,
@@ -142,19 +142,19 @@ impl Transport {
         is_direct && !self.book.get(store).is_some_and(|it| self.is_way_dead(&it))
     }
 
-    fn is_way_dead(&self, to: &StoreEntry) -> bool {
+    fn is_way_dead(&self, to: &AddressBookEntry) -> bool {
         self.process.dialer.is_way_dead(&to.grpc)
     }
 
     /// The stores to which the direct way is dead, with or without a relay around it.
-    pub fn dead_ways(&self) -> Vec<StoreEntry> {
+    pub fn dead_ways(&self) -> Vec<AddressBookEntry> {
         let all = self.book.all().into_values();
         all.filter(|it| self.is_way_dead(it)).collect()
     }
 
     /// A connection with `store` has failed: has the direct way to it [probed](relay::probe).
     pub fn suspect(&self, store: StoreId) {
-        if let Some(StoreEntry { name, grpc, .. }) = self.book.get(store) {
+        if let Some(AddressBookEntry { name, grpc, .. }) = self.book.get(store) {
             self.process.dialer.expecting(&name).suspect(&grpc);
         }
     }
@@ -176,8 +176,8 @@ impl Transport {
     }
 
     /// The stores that are reached only through a relay, each with the name of that.
-    pub fn relayed(&self) -> Vec<(StoreEntry, String)> {
-        let relayed = |peer: &Arc<Peer>| {
+    pub fn relayed(&self) -> Vec<(AddressBookEntry, String)> {
+        let relayed = |peer: &Arc<PeerLinks>| {
             let relay = peer.relay.lock().clone();
             let relay = relay.filter(|_| peer.send_queues[MAIN].is_open())?;
             Some((self.book.get(peer.store)?, relay))
@@ -204,7 +204,7 @@ impl Transport {
     }
 
     /// The stores from which a damaged frame has arrived in the last ten minutes, each with its count since the start.
-    pub fn recent_damage(&self) -> Vec<(StoreEntry, u64)> {
+    pub fn recent_damage(&self) -> Vec<(AddressBookEntry, u64)> {
         let (mut damage, now) = (self.damage.lock().clone(), crate::clock::mono_ns());
         damage.retain(|_, (_, last_ns)| now < *last_ns + DAMAGE_REPORTED_NS);
         let named = |(store, (count, _))| Some((self.book.get(store)?, count));
@@ -296,21 +296,21 @@ impl Transport {
     }
 
     /// The stream to a store whose address is known.
-    fn known_peer(self: &Arc<Self>, store: StoreId) -> Option<Arc<Peer>> {
+    fn known_peer(self: &Arc<Self>, store: StoreId) -> Option<Arc<PeerLinks>> {
         if let Some(peer) = self.peers.read().get(&store) {
             return Some(peer.clone());
         }
         self.book.grpc(store).map(|_| self.peer(store))
     }
 
-    fn peer(self: &Arc<Self>, store: StoreId) -> Arc<Peer> {
+    fn peer(self: &Arc<Self>, store: StoreId) -> Arc<PeerLinks> {
         if let Some(peer) = self.peers.read().get(&store) {
             return peer.clone();
         }
         let mut peers = self.peers.write();
         let new = || {
             let send_queues = self.readers.iter().map(|_| Arc::default()).collect();
-            let peer = Arc::new(Peer {
+            let peer = Arc::new(PeerLinks {
                 store,
                 send_queues,
                 reported_ns: AtomicU64::new(0),
@@ -327,7 +327,7 @@ impl Transport {
     }
 
     /// Tells the worker that messages are being lost.
-    fn report(&self, peer: &Peer) {
+    fn report(&self, peer: &PeerLinks) {
         let now = crate::clock::mono_ns();
         let last = peer.reported_ns.load(Ordering::Relaxed);
         if now >= last + UNREACHABLE_EVERY_NS
@@ -341,7 +341,7 @@ impl Transport {
     }
 
     /// Connects again and again, for as long as the store belongs to the cluster.
-    async fn keep_connected(self: Arc<Self>, peer: Arc<Peer>, way: LinkIndex) {
+    async fn keep_connected(self: Arc<Self>, peer: Arc<PeerLinks>, way: LinkIndex) {
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
         let mut last_error = String::new();
         loop {
@@ -369,7 +369,7 @@ impl Transport {
     }
 
     /// One link, from its opening to its end, and why it ended.
-    async fn converse(&self, peer: &Peer, way: LinkIndex) -> String {
+    async fn converse(&self, peer: &PeerLinks, way: LinkIndex) -> String {
         let Some(address) = self.book.grpc(peer.store) else {
             return "its address is unknown".into();
         };

@@ -2,7 +2,7 @@
 
 use super::rate_limiter::{least_rate, RateLimiter};
 use super::transport::Transport;
-use super::worker_threads::disk::DiskWatch;
+use super::worker_threads::disk_space::DiskSpaceMonitor;
 use super::worker_threads::mailbox::Mailbox;
 use super::worker_threads::store_latency::try_disk;
 use crate::clock;
@@ -175,8 +175,8 @@ async fn introduce(dialer: &Dialer, address: &str) -> anyhow::Result<Bytes> {
 pub struct RealMachine {
     pub mailbox: Arc<Mailbox>,
     pub transport: Arc<Transport>,
-    pub disk: Arc<DiskWatch>,
-    pub cpu: parking_lot::Mutex<super::cpu::CpuUse>,
+    pub disk: Arc<DiskSpaceMonitor>,
+    pub cpu: parking_lot::Mutex<super::cpu::CpuUsageMeter>,
     pub backup_pages: Arc<RateLimiter>,
     pub data_dir: PathBuf,
     pub tracer: Option<Arc<Tracer>>,

@@ -11,7 +11,7 @@
 #![allow(clippy::disallowed_methods)] // It measures.
 
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
@@ -19,7 +19,7 @@ use rangekv_store::engine::StateEngine;
 use rangekv_store::event::{ClockReading, Event, Outbox};
 use rangekv_store::log::disk::SimDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
-use rangekv_store::wire::{self, Envelope};
+use rangekv_store::wire::{self, RaftEnvelope};
 use rangekv_store::worker::{Evaluators, Worker};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const STORES: u64 = 3;
 struct Put;
 
 impl Evaluator for Put {
-    fn evaluate(&self, _: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+    fn evaluate(&self, _: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         txn.put(command.clone(), Bytes::from_static(&[7; 128]));
         Bytes::new()
     }
@@ -142,7 +142,7 @@ impl Cluster {
             }
             worker.finish_round(self.now, &mut outbox);
             for to in 0..self.workers.len() {
-                let is_to = |e: &&(StoreId, Envelope)| e.0 .0 == to as u64 + 1;
+                let is_to = |e: &&(StoreId, RaftEnvelope)| e.0 .0 == to as u64 + 1;
                 let envelopes: Vec<_> = outbox.envelopes.iter().filter(is_to).collect();
                 if !envelopes.is_empty() {
                     self.workers[to].1.push(Event::Raft {

@@ -1,6 +1,6 @@
 //! Backlog entries of one group's log: raft has forgotten them, and they can still be read from the log on disk.
 //!
-//! Raft asks for the entries that a replica lacks. [`Backlog::request`] notes what it wants, and raft waits. The worker
+//! Raft asks for the entries that a replica lacks. [`RaftLogBacklog::request`] notes what it wants, and raft waits. The worker
 //! has another thread read them ([`crate::replica::catch_up`]), and asks raft to send again. Only then are they in memory.
 
 use crate::log::entry_bytes;
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 /// Entries that raft wants to send.
 #[derive(Debug)]
-pub struct BacklogRequest {
+pub struct BacklogFetch {
     /// Index of the first one.
     pub index: u64,
     /// Tells raft what it wanted them for.
@@ -20,24 +20,24 @@ pub struct BacklogRequest {
 
 /// The entries of a group's log that raft has dropped from memory, and that can still be read from disk.
 #[derive(Default)]
-pub struct Backlog {
+pub struct RaftLogBacklog {
     /// Entries after this index can be read.
     after: u64,
     /// Terms of the entries from `after` on, with the first index of each. Without `after` itself, nothing can be sent:
     /// a message names the entry before its first one.
     terms: VecDeque<(u64, u64)>,
-    wanted: RefCell<Vec<BacklogRequest>>,
+    wanted: RefCell<Vec<BacklogFetch>>,
     /// Entries that have been read, while raft sends them.
     provided: Vec<Entry>,
 }
 
-impl Backlog {
+impl RaftLogBacklog {
     /// Nothing is truncated yet. The log begins after the entry (`index`, `term`).
     pub fn new(index: u64, term: u64) -> Self {
-        Backlog {
+        RaftLogBacklog {
             after: index,
             terms: [(index, term)].into(),
-            ..Backlog::default()
+            ..RaftLogBacklog::default()
         }
     }
 
@@ -69,11 +69,11 @@ impl Backlog {
     }
 
     /// A copy that knows the terms, for another thread.
-    pub fn terms(&self) -> Backlog {
-        Backlog {
+    pub fn terms(&self) -> RaftLogBacklog {
+        RaftLogBacklog {
             after: self.after,
             terms: self.terms.clone(),
-            ..Backlog::default()
+            ..RaftLogBacklog::default()
         }
     }
 
@@ -87,7 +87,7 @@ impl Backlog {
         if self.provided.first().is_none_or(|it| it.index != index) {
             self.wanted
                 .borrow_mut()
-                .push(BacklogRequest { index, context });
+                .push(BacklogFetch { index, context });
             return None;
         }
         let mut bytes = 0;
@@ -100,7 +100,7 @@ impl Backlog {
     }
 
     /// What raft wanted since the last call.
-    pub fn take_wanted(&self) -> Vec<BacklogRequest> {
+    pub fn take_wanted(&self) -> Vec<BacklogFetch> {
         std::mem::take(&mut self.wanted.borrow_mut())
     }
 
@@ -134,11 +134,11 @@ mod tests {
 
     #[test]
     fn terms_are_known_as_far_as_entries_can_be_read() {
-        let mut backlog = Backlog::new(5, 1);
+        let mut backlog = RaftLogBacklog::new(5, 1);
         for (index, term) in [(6, 1), (7, 3), (8, 3), (9, 4)] {
             backlog.add(&entry(index, term));
         }
-        let terms = |c: &Backlog| {
+        let terms = |c: &RaftLogBacklog| {
             (4..10)
                 .map(|i| c.term_at(i).unwrap_or(0))
                 .collect::<Vec<_>>()
@@ -152,9 +152,9 @@ mod tests {
 
     #[test]
     fn raft_gets_entries_only_when_they_are_provided() {
-        let mut backlog = Backlog::new(5, 1);
+        let mut backlog = RaftLogBacklog::new(5, 1);
         (6..20).for_each(|index| backlog.add(&entry(index, 1)));
-        let ask = |c: &Backlog, index| {
+        let ask = |c: &RaftLogBacklog, index| {
             let entries = c.request((index, 20), 1 << 20, GetEntriesContext::empty(true));
             entries.map(|entries| entries.iter().map(|e| e.index).collect::<Vec<_>>())
         };

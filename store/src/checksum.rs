@@ -65,7 +65,7 @@ impl Checksum {
 pub type SpanChecksumResult = Result<(Checksum, Option<Bytes>), String>;
 
 /// The state of a replica right after a checksum entry.
-pub struct PinnedState {
+pub struct ChecksumSnapshot {
     /// With its bounds at that entry.
     pub range: RangeDescriptor,
     /// The replica's [copy mark](copy_mark) at that entry.
@@ -78,7 +78,7 @@ pub struct PinnedState {
     summed: OnceLock<SpanChecksumResult>,
 }
 
-impl PinnedState {
+impl ChecksumSnapshot {
     fn sum(&self, state: &dyn View) -> SpanChecksumResult {
         let mut span = RangeDescriptor {
             start: self.wanted.from.clone().max(self.range.start.clone()),
@@ -96,14 +96,14 @@ impl PinnedState {
 
 /// The pinned states of a store.
 #[derive(Default)]
-pub struct ChecksumPins {
+pub struct ChecksumSnapshots {
     /// Oldest first. Held for a moment.
-    pinned: Mutex<VecDeque<Arc<PinnedState>>>,
+    pinned: Mutex<VecDeque<Arc<ChecksumSnapshot>>>,
     /// Held while records are read. So a slow disk holds up one thread, however often it is asked.
     reading: Mutex<()>,
 }
 
-impl ChecksumPins {
+impl ChecksumSnapshots {
     pub(crate) fn pin(
         &self,
         (range, applied): (RangeDescriptor, ApplyState),
@@ -116,7 +116,7 @@ impl ChecksumPins {
         if pinned.len() == PINNED_MAX {
             pinned.pop_front();
         }
-        pinned.push_back(Arc::new(PinnedState {
+        pinned.push_back(Arc::new(ChecksumSnapshot {
             range,
             copy_mark,
             applied,
@@ -128,13 +128,17 @@ impl ChecksumPins {
     }
 
     /// The state after entry `index`; `None` = the entry is not applied yet, or was too long ago, or a snapshot has replaced it.
-    pub fn find(&self, range: RangeId, index: u64) -> Option<Arc<PinnedState>> {
-        let is_it = |it: &&Arc<PinnedState>| (it.range.id, it.applied.index) == (range, index);
+    pub fn find(&self, range: RangeId, index: u64) -> Option<Arc<ChecksumSnapshot>> {
+        let is_it = |it: &&Arc<ChecksumSnapshot>| (it.range.id, it.applied.index) == (range, index);
         self.pinned.lock().iter().find(is_it).cloned()
     }
 
     /// Reads the records, unless an earlier call has, and tells `read` their bytes. Blocks on the disk. `None` = another thread reads now.
-    pub fn sum(&self, pinned: &PinnedState, read: impl FnOnce(u64)) -> Option<SpanChecksumResult> {
+    pub fn sum(
+        &self,
+        pinned: &ChecksumSnapshot,
+        read: impl FnOnce(u64),
+    ) -> Option<SpanChecksumResult> {
         let _alone = self.reading.try_lock()?;
         let state = pinned.state.lock().take();
         if let Some(summed) = state.map(|state| pinned.sum(&*state)) {

@@ -10,7 +10,7 @@
 //!   between stores. This holds whatever the other clocks show, including this store's.
 //! - A leader has heard the clocks of the stores that elected it: they arrive with the votes.
 //! - Only the time at the evaluation decides. A range replicates no time for later leaders;
-//!   [`Context::latest_ms`](rangekv_model::eval::Context::latest_ms) numbers versions.
+//!   [`Context::latest_ms`](rangekv_model::eval::EvalContext::latest_ms) numbers versions.
 //! - never-expires-early: while the wrong clocks are a minority, and a majority has been heard, the true time lies between
 //!   [`ClusterClock::time`] and [`ClusterClock::time_max`]. Keys expire by the first, and a new TTL counts from the second.
 //!

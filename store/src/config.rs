@@ -1,6 +1,6 @@
 //! Settings of a store's worker, with the bounds that safety puts on them.
 
-use crate::timing::Timing;
+use crate::timing::RaftTiming;
 use raft::Config as RaftConfig;
 use rangekv_proto::{RangeId, ReplicaId, StoreId};
 
@@ -24,7 +24,7 @@ pub struct Config {
     /// The election timeout until the store hears of another one, ticks. All stores have the same, and all promises are shorter.
     pub election_ticks: usize,
     /// The election timeout now. The worker sets it.
-    pub timing: Timing,
+    pub timing: RaftTiming,
     /// A leader asks its followers not to vote for one part in so many of the election timeout.
     pub promise_divisor: usize,
     /// Most ticks between heartbeats.
@@ -72,7 +72,7 @@ impl Config {
             boot_id,
             tick_ms: 50,
             election_ticks: 20,
-            timing: Timing::steady(20),
+            timing: RaftTiming::steady(20),
             promise_divisor: 4,
             heartbeat_ticks: 2,
             idle_ms: 3_000,

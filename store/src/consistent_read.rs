@@ -27,7 +27,7 @@
 //! then finds all of the batch in the engine.
 
 use crate::engine::{Snapshot, StateEngine};
-use crate::shared::RangeCell;
+use crate::shared::SharedRangeState;
 use crate::sync::{AtomicU64, MARKS};
 use bytes::Bytes;
 use foldhash::fast::FixedState;
@@ -129,12 +129,12 @@ impl SeqlockTable {
 }
 
 /// While this exists, only the worker answers for the lock keys of its marks.
-pub struct SeqlockHold {
+pub struct SeqlockWriteGuard {
     marks: Arc<SeqlockTable>,
     of: Vec<u16>,
 }
 
-impl SeqlockHold {
+impl SeqlockWriteGuard {
     /// Holds the lock keys of these marks. Each mark must occur once.
     pub fn new(marks: &Arc<SeqlockTable>, of: Vec<u16>) -> Self {
         let marks = marks.clone();
@@ -145,11 +145,11 @@ impl SeqlockHold {
                 .fetch_add(BEGUN | HELD, Ordering::Relaxed);
         }
         marks.changes.fetch_add(1, Ordering::Release);
-        SeqlockHold { marks, of }
+        SeqlockWriteGuard { marks, of }
     }
 }
 
-impl Drop for SeqlockHold {
+impl Drop for SeqlockWriteGuard {
     fn drop(&mut self) {
         self.marks.end(&self.of, HELD);
         self.marks.holds.fetch_sub(HELD, Ordering::Release);
@@ -176,7 +176,7 @@ pub struct ConsistentView<'a> {
     marks: &'a SeqlockTable,
     model: &'a dyn Evaluator,
     /// The range that is read, and its generation when this store led it.
-    led: (&'a RangeCell, u64),
+    led: (&'a SharedRangeState, u64),
     noted: RefCell<SeqlockReadSet>,
     /// [`SeqlockTable::changes`] when everything was last found unchanged; `None` = not yet.
     changes: Cell<Option<u64>>,
@@ -192,7 +192,7 @@ impl<'a> ConsistentView<'a> {
         engine: &'a dyn StateEngine,
         marks: &'a SeqlockTable,
         model: &'a dyn Evaluator,
-        led: (&'a RangeCell, u64),
+        led: (&'a SharedRangeState, u64),
     ) -> Self {
         ConsistentView {
             engine,

@@ -3,12 +3,12 @@
 use crate::bugs::{self, Bug};
 use crate::engine::{Snapshot, StagedSnapshot};
 use crate::meta;
-use crate::replica::catch_up::{EntriesRead, LogRead};
+use crate::replica::catch_up::{LogReadJob, LogReadResult};
 use crate::replica::install::{InstallJob, InstallResult};
 use crate::replica::slow_evaluation::{SlowEvaluation, SlowEvaluationResult};
-use crate::replica::txn::OrphanedAttempt;
-use crate::trace::{Election, RequestTimings};
-use crate::wire::Envelope;
+use crate::replica::txn::OrphanedTxnAttempt;
+use crate::trace::{ElectionTrace, RequestTimings};
+use crate::wire::RaftEnvelope;
 use crate::worker::Worker;
 use bytes::Bytes;
 use prost::Message;
@@ -65,12 +65,12 @@ pub enum Event {
         /// The store that sent it.
         from: StoreId,
         /// The message.
-        envelope: Envelope,
+        envelope: RaftEnvelope,
     },
     /// A snapshot arrived whole and verified.
     SnapshotReceived {
         /// Carries the MsgSnapshot.
-        envelope: Envelope,
+        envelope: RaftEnvelope,
         /// Its records.
         staged: Box<dyn StagedSnapshot>,
     },
@@ -106,8 +106,8 @@ pub enum Event {
     Durable(u64),
     /// A [`SlowEvaluation`] has ended.
     Evaluated(SlowEvaluationResult),
-    /// A [`LogRead`] has ended.
-    EntriesRead(EntriesRead),
+    /// A [`LogReadJob`] has ended.
+    EntriesRead(LogReadResult),
     /// An [`InstallJob`] has ended.
     Installed(InstallResult),
     /// How much of the truncated part of the log may stay on disk.
@@ -129,7 +129,7 @@ pub enum OffloadedWork {
     /// A slow request.
     Evaluate(Box<SlowEvaluation>),
     /// Entries for a replica that lags.
-    Read(LogRead),
+    Read(LogReadJob),
     /// A snapshot that a replica has accepted.
     Install(InstallJob),
 }
@@ -155,7 +155,7 @@ pub struct SnapshotToSend {
     /// The receiving store.
     pub to: StoreId,
     /// Carries the MsgSnapshot, without its records.
-    pub envelope: Envelope,
+    pub envelope: RaftEnvelope,
     /// The range whose records are sent.
     pub range: RangeDescriptor,
     /// The state at the applied index that the message names.
@@ -198,17 +198,17 @@ impl SnapshotToSend {
 #[derive(Default)]
 pub struct Outbox {
     /// Envelopes by receiving store, to be coalesced into one frame.
-    pub envelopes: Vec<(StoreId, Envelope)>,
+    pub envelopes: Vec<(StoreId, RaftEnvelope)>,
     /// Snapshots to stream.
     pub snapshots: Vec<SnapshotToSend>,
     /// Work for other threads. The event that each returns must follow.
     pub offloaded: Vec<OffloadedWork>,
     /// Transactions across ranges that somebody should end, by asking all of their participants. The same one may come again.
-    pub orphans: Vec<OrphanedAttempt>,
+    pub orphans: Vec<OrphanedTxnAttempt>,
     /// Timings of traced requests.
     pub traced: Vec<RequestTimings>,
     /// Elections won.
-    pub elections: Vec<Election>,
+    pub elections: Vec<ElectionTrace>,
     /// If the driver sets this, the receivers of replies are collected here, and it must [nudge](ReplySink::nudge) them.
     pub to_nudge: Option<Vec<Arc<dyn ReplySink>>>,
 }

@@ -8,7 +8,7 @@ use crate::shared::StoreShared;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::journal::{
-    lock_key_bytes, Bounds, Journal, JournalChanges, JournalFilter, Journals,
+    lock_key_bytes, Bounds, JournalChanges, JournalFilter, JournalSource, WrittenKeysJournal,
 };
 use rangekv_proto::{RangeDescriptor, RangeId};
 use std::collections::BTreeMap;
@@ -20,17 +20,17 @@ const BYTES_MAX: usize = 64 << 20;
 
 /// The journals of a store.
 #[derive(Default)]
-pub struct OpenJournals(Mutex<JournalRegistry>);
+pub struct KeyJournals(Mutex<JournalRegistry>);
 
 #[derive(Default)]
 struct JournalRegistry {
     /// By their numbers. After a split or a merge, their spans overlap.
-    journals: BTreeMap<u64, Entry>,
+    journals: BTreeMap<u64, OpenKeyJournal>,
     /// The last number that a batch or a journal has got.
     number: u64,
 }
 
-struct Entry {
+struct OpenKeyJournal {
     span: Bounds,
     filter: JournalFilter,
     /// Each with the number of its last batch.
@@ -43,7 +43,7 @@ fn overlap((start, end): &Bounds, (other_start, other_end): &Bounds) -> bool {
     start < other_end && other_start < end
 }
 
-impl OpenJournals {
+impl KeyJournals {
     /// Calls `write`, which writes `batch` to the engine, and notes its lock keys.
     pub(crate) fn during(&self, batch: &WriteBatch, write: impl FnOnce()) {
         let mut open = self.0.lock();
@@ -103,7 +103,7 @@ impl JournalRegistry {
     }
 }
 
-impl Entry {
+impl OpenKeyJournal {
     fn note(&mut self, lock_key: &[u8], number: u64) {
         if let Some(last) = self.lock_keys.get_mut(lock_key) {
             *last = number;
@@ -140,7 +140,7 @@ impl StoreJournals {
     }
 }
 
-impl Journals for StoreJournals {
+impl JournalSource for StoreJournals {
     fn replicas(&self) -> Vec<Bounds> {
         let routes = self.shared.routes().into_iter();
         routes.map(|route| bounds_of(&route.range)).collect()
@@ -161,9 +161,9 @@ impl Journals for StoreJournals {
         })
     }
 
-    fn open(&self, bounds: &Bounds, filter: JournalFilter) -> Option<Box<dyn Journal>> {
+    fn open(&self, bounds: &Bounds, filter: JournalFilter) -> Option<Box<dyn WrittenKeysJournal>> {
         let range = self.range_with(bounds)?;
-        let entry = Entry {
+        let entry = OpenKeyJournal {
             span: meta::spans(&range).data,
             filter,
             lock_keys: BTreeMap::new(),
@@ -191,13 +191,13 @@ struct JournalHandle {
 
 impl JournalHandle {
     /// Calls `work` with the journal and the last number; `None` = the journal is lost.
-    fn with<T>(&self, work: impl FnOnce(&mut Entry, &mut u64) -> T) -> Option<T> {
+    fn with<T>(&self, work: impl FnOnce(&mut OpenKeyJournal, &mut u64) -> T) -> Option<T> {
         let JournalRegistry { journals, number } = &mut *self.store.shared.journals.0.lock();
         journals.get_mut(&self.id).map(|it| work(it, number))
     }
 }
 
-impl Journal for JournalHandle {
+impl WrittenKeysJournal for JournalHandle {
     fn backlog(&self) -> Option<usize> {
         self.with(|journal, _| journal.bytes)
     }
@@ -292,7 +292,7 @@ mod tests {
     fn journals_may_overlap_and_the_largest_yields() {
         let mut open = JournalRegistry::default();
         for (id, start, end) in [(1, "a", "z"), (2, "a", "m"), (3, "b", "c")] {
-            let entry = Entry {
+            let entry = OpenKeyJournal {
                 span: (start.into(), end.into()),
                 filter: Box::new(|record| Some(record)),
                 lock_keys: BTreeMap::new(),

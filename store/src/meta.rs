@@ -1,7 +1,7 @@
 //! The store's local records in the state engine, beside user data.
 //!
 //! Keys that begin with byte 0x00 belong to the store, like CockroachDB's local keys. User keys begin with 0x01..=0xFE.
-//! Keys from 0x00 FF on are the locks of transactions ([`crate::locks`]), in the order of the data. So a range has two
+//! Keys from 0x00 FF on are the locks of transactions ([`crate::txn_records`]), in the order of the data. So a range has two
 //! spans of keys ([`spans`]). Per range there are also:
 //! - `00 | range id, 8 bytes big-endian | 'a'`: the applied state: index, term, clock (3 × u64, big-endian);
 //! - `00 | range id, 8 bytes big-endian | 'm'`: this store's replica id (u64, big-endian), then the descriptor

@@ -1,7 +1,7 @@
 //! Messages about transactions, as requests and from replies.
 
 use crate::cache::RequestTarget;
-use crate::stores::Stores;
+use crate::stores::StoreSender;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::txn_request::Kind;
@@ -10,11 +10,11 @@ use rangekv_proto::{ReplySink, RequestBody, RequestError, Response, Route, Trace
 use std::sync::Arc;
 
 pub use rangekv_proto::internal::ParticipantAddress;
-pub use rangekv_proto::AttemptId;
+pub use rangekv_proto::TxnAttemptId;
 pub use txn_reply::Kind as Answer;
 
 /// The body of a message about an attempt.
-pub fn body(id: AttemptId, kind: Kind) -> RequestBody {
+pub fn body(id: TxnAttemptId, kind: Kind) -> RequestBody {
     let request = TxnRequest {
         attempt: Some(id.into()),
         kind: Some(kind),
@@ -47,7 +47,7 @@ impl RequestTarget {
         self,
         body: RequestBody,
         mark: TraceMark,
-        stores: &dyn Stores,
+        stores: &dyn StoreSender,
         sink: &Arc<dyn ReplySink>,
         token: u64,
     ) {

@@ -95,7 +95,7 @@ pub type WorkName = [u8; 8];
 
 /// The properties of a transaction that stay the same in all its tries.
 #[derive(Clone, Debug)]
-pub struct TxnProfile {
+pub struct TxnProperties {
     /// The model that evaluates the commands.
     pub evaluator: EvaluatorId,
     /// Only a transaction that does not name all its lock keys has one.
@@ -107,22 +107,22 @@ pub struct TxnProfile {
     /// [`TxnWork::refused`] needs the votes of all ranges.
     pub wants_all_votes: bool,
     /// Its optimistic reads wait at their leaders until a key is written.
-    pub wait: Option<WaitProfile>,
+    pub wait: Option<BlockingReadRule>,
 }
 
 /// The way in which the reads of a blocking command end.
 #[derive(Clone, Debug)]
-pub struct WaitProfile {
+pub struct BlockingReadRule {
     /// Whether no other reply is needed, now that there is this one. The missing ones are empty.
     pub is_enough: fn(&Bytes) -> bool,
     /// The command that tells a leader that its answer is no longer needed.
     pub cancellation: Bytes,
 }
 
-impl TxnProfile {
+impl TxnProperties {
     /// Of a transaction that may write, and waits for its lock keys.
     pub fn of(evaluator: EvaluatorId) -> Self {
-        TxnProfile {
+        TxnProperties {
             evaluator,
             name: None,
             is_read_only: false,
@@ -182,7 +182,7 @@ pub trait BatchMember: TxnWork {
 /// The logic of a transaction, apart from routes and retries. All methods are pure functions of the arguments so far.
 pub trait TxnWork: Any + Send {
     /// Its properties, which never change.
-    fn profile(&self) -> TxnProfile;
+    fn profile(&self) -> TxnProperties;
 
     /// A try begins. What earlier tries were told no longer counts. The argument is how often the work has asked for
     /// another try.

@@ -5,7 +5,7 @@ use crate::secure::login::ClientCredentials;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rangekv_backup::environment::{CallFuture, DestinationCluster, SourceCluster};
-use rangekv_backup::restore::RestoreSite;
+use rangekv_backup::restore::RestoreTarget;
 use rangekv_net::dial::GRPC_MESSAGE_BYTES_MAX;
 use rangekv_proto::backup::backup_client::BackupClient;
 use rangekv_proto::backup::{
@@ -32,9 +32,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A client of a cluster over gRPC, for a backup or a restore.
 #[derive(Clone)]
-pub struct RemoteCluster(Arc<Shared>);
+pub struct RemoteCluster(Arc<RemoteClusterState>);
 
-struct Shared {
+struct RemoteClusterState {
     login: ClientCredentials,
     /// How long to look for a store that answers.
     timeout: Duration,
@@ -75,7 +75,7 @@ impl RemoteCluster {
             turn: endpoints,
             ..KnownStores::default()
         });
-        RemoteCluster(Arc::new(Shared {
+        RemoteCluster(Arc::new(RemoteClusterState {
             login,
             timeout,
             known,
@@ -83,8 +83,8 @@ impl RemoteCluster {
     }
 
     /// This cluster as the place where a restore or an import goes.
-    pub fn site(&self) -> RestoreSite<'_> {
-        RestoreSite {
+    pub fn site(&self) -> RestoreTarget<'_> {
+        RestoreTarget {
             destination: self,
             world: &TokioEnvironment,
         }

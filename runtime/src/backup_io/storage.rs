@@ -1,8 +1,8 @@
 //! The [`ExternalStorage`] of a real node: directories and S3, the threads of an import, and the process of an export.
 
 use super::remote::RemoteCluster;
-use super::target::{self, Location};
-use crate::exports;
+use super::target::{self, ArchiveLocation};
+use crate::export_process;
 use crate::options::BackupOptions;
 use crate::running_node::RunningNode;
 use crate::secure::login::ClientCredentials;
@@ -12,7 +12,7 @@ use prost::Message;
 use rangekv_backup::archive::{Archive, EncryptionKeys};
 use rangekv_backup::environment::DestinationCluster;
 use rangekv_backup::log_shipper::Settings;
-use rangekv_backup::restore::{BulkLoader, RestoreSite};
+use rangekv_backup::restore::{BulkLoader, RestoreTarget};
 use rangekv_backup::{time_text, Error};
 use rangekv_node::backups::continuous::ContinuousBackupTask;
 use rangekv_node::backups::storage::{ExternalStorage, TableTransferResult};
@@ -36,7 +36,7 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The archive that `--backup-to` names.
 pub struct BackupTarget {
-    location: Location,
+    location: ArchiveLocation,
     keys: EncryptionKeys,
     /// As they were typed.
     options: BackupOptions,
@@ -53,7 +53,7 @@ impl BackupTarget {
     }
 }
 
-struct RealStorage {
+struct RealExternalStorage {
     node: Arc<RunningNode>,
     target: Option<BackupTarget>,
 }
@@ -61,7 +61,7 @@ struct RealStorage {
 /// As [`Node::backup_task`](rangekv_node::Node::backup_task).
 pub fn backup_task(node: Arc<RunningNode>, target: Option<BackupTarget>) -> Task {
     let name = format!("store {}", node.identity.name);
-    let storage = Arc::new(RealStorage { node, target });
+    let storage = Arc::new(RealExternalStorage { node, target });
     let backup = storage.target.as_ref().map(|it| {
         let keep_ms = u64::try_from(it.options.keep.as_millis()).unwrap_or(u64::MAX);
         ContinuousBackupTask {
@@ -75,7 +75,7 @@ pub fn backup_task(node: Arc<RunningNode>, target: Option<BackupTarget>) -> Task
 
 const NO_TARGET: &str = "the node lacks --backup-to";
 
-impl ExternalStorage for RealStorage {
+impl ExternalStorage for RealExternalStorage {
     fn connect(&self) -> Rc<dyn DestinationCluster> {
         let endpoints = vec![self.node.membership.addresses().grpc.clone()];
         let login = ClientCredentials {
@@ -100,32 +100,37 @@ impl ExternalStorage for RealStorage {
     fn followed(&self, standby: &Standby) -> Result<Archive, Error> {
         let file = (!standby.key_file.is_empty()).then(|| Path::new(&standby.key_file));
         let keys = target::keys(file).map_err(Error::Refused)?;
-        let target = standby.target.parse().and_then(|it: Location| it.open());
+        let target = standby
+            .target
+            .parse()
+            .and_then(|it: ArchiveLocation| it.open());
         Ok(Archive::new(Rc::new(target.map_err(Error::Target)?), keys))
     }
 
     fn remove_partial_objects(&self, id: &str) -> std::io::Result<()> {
         let target = self.target.as_ref();
         match target.map(|it| it.location.of_table_backup(id)) {
-            Some(Location::Directory(path)) if path.try_exists()? => std::fs::remove_dir_all(path),
+            Some(ArchiveLocation::Directory(path)) if path.try_exists()? => {
+                std::fs::remove_dir_all(path)
+            }
             _ => Ok(()),
         }
     }
 
     fn import<'a>(
         &'a self,
-        site: RestoreSite<'a>,
+        site: RestoreTarget<'a>,
         into: (&'a TableRecord, &'a mut BulkLoader<'_>),
         input: &'a ImportInput,
         job: TableTransfer,
     ) -> LocalBoxFuture<'a, Result<TableTransferResult, Error>> {
         blocking(move || {
             let location = self.node.backups.buckets[&input.bucket].parse();
-            let bucket = location.and_then(|it: Location| it.bucket(false));
+            let bucket = location.and_then(|it: ArchiveLocation| it.bucket(false));
             let bucket = bucket.map_err(Error::Target)?;
             let process = &TransferContext {
                 runtime: tokio::runtime::Handle::current(),
-                observer: &LoggingObserver,
+                observer: &ImportLogger,
                 stop: StopFlag::default(),
             };
             match files::load(ImportCluster { site, process }, into, (&bucket, input), job) {
@@ -157,7 +162,9 @@ impl ExternalStorage for RealStorage {
                 }
             };
             let mut watch = || {
-                let now = scratch.get().and_then(|file| exports::progress(file));
+                let now = scratch
+                    .get()
+                    .and_then(|file| export_process::progress(file));
                 *progress.lock() = now;
                 is_wanted()
             };
@@ -176,9 +183,9 @@ fn blocking<'a, T>(work: impl FnOnce() -> T + 'a) -> LocalBoxFuture<'a, T> {
 }
 
 /// An import notes its progress in the record that closes its table.
-struct LoggingObserver;
+struct ImportLogger;
 
-impl TransferObserver for LoggingObserver {
+impl TransferObserver for ImportLogger {
     fn progress(&self, _: &'static str, _: ProgressUnit, _: u64, _: u64) {}
 
     fn event(&self, text: &str, _: Json) {

@@ -10,7 +10,7 @@ use object_store::path::Path as Name;
 use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use rangekv_backup::archive::EncryptionKeys;
 use rangekv_backup::environment::{ArchiveStorage, CallFuture};
-use rangekv_transfer::export::Bucket;
+use rangekv_transfer::export::ObjectStoreDir;
 use std::fs::Metadata;
 use std::future::Future;
 use std::io::ErrorKind::NotFound;
@@ -26,7 +26,7 @@ const CALL_MAX: Duration = Duration::from_secs(150);
 
 /// A target, as it was typed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Location {
+pub enum ArchiveLocation {
     /// An absolute path.
     Directory(PathBuf),
     S3 {
@@ -37,16 +37,16 @@ pub enum Location {
     },
 }
 
-impl std::str::FromStr for Location {
+impl std::str::FromStr for ArchiveLocation {
     type Err = String;
 
-    fn from_str(typed: &str) -> Result<Location, String> {
+    fn from_str(typed: &str) -> Result<ArchiveLocation, String> {
         const EXPECTED: &str =
             "expected a directory, or s3://BUCKET/PREFIX[?endpoint=URL&region=REGION]";
         let (scheme, rest) = typed.split_once("://").unwrap_or(("file", typed));
         if scheme == "file" && !typed.to_ascii_lowercase().starts_with("s3:") {
             return std::path::absolute(rest)
-                .map(|path| Location::Directory(path.components().collect()))
+                .map(|path| ArchiveLocation::Directory(path.components().collect()))
                 .map_err(|_| EXPECTED.into());
         }
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -60,7 +60,7 @@ impl std::str::FromStr for Location {
             Some(("region", region)) => Ok((AmazonS3ConfigKey::Region, region.to_owned())),
             _ => Err(format!("'{pair}' is no setting; {EXPECTED}")),
         };
-        Ok(Location::S3 {
+        Ok(ArchiveLocation::S3 {
             bucket: bucket.to_owned(),
             prefix: Name::parse(prefix).map_err(|error| format!("{error}; {EXPECTED}"))?,
             settings: query
@@ -72,19 +72,19 @@ impl std::str::FromStr for Location {
     }
 }
 
-impl std::fmt::Display for Location {
+impl std::fmt::Display for ArchiveLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Location::Directory(path) => path.display().fmt(f),
-            Location::S3 { bucket, prefix, .. } => write!(f, "s3://{bucket}/{prefix}"),
+            ArchiveLocation::Directory(path) => path.display().fmt(f),
+            ArchiveLocation::S3 { bucket, prefix, .. } => write!(f, "s3://{bucket}/{prefix}"),
         }
     }
 }
 
-impl Location {
+impl ArchiveLocation {
     /// The text from which another process parses the same place.
     pub fn with_settings(&self) -> String {
-        let Location::S3 { settings, .. } = self else {
+        let ArchiveLocation::S3 { settings, .. } = self else {
             return self.to_string();
         };
         let pairs = settings.iter().map(|(key, value)| match key {
@@ -95,18 +95,18 @@ impl Location {
     }
 
     /// The place of a table's backup, within this one.
-    pub fn of_table_backup(&self, id: &str) -> Location {
+    pub fn of_table_backup(&self, id: &str) -> ArchiveLocation {
         let mut inner = self.clone();
         match &mut inner {
-            Location::Directory(path) => path.extend(["tables", id]),
-            Location::S3 { prefix, .. } => *prefix = prefix.clone().join("tables").join(id),
+            ArchiveLocation::Directory(path) => path.extend(["tables", id]),
+            ArchiveLocation::S3 { prefix, .. } => *prefix = prefix.clone().join("tables").join(id),
         }
         inner
     }
 
     /// Opens the target. A missing directory is made with the first object, since a share may only be unmounted. The error names the place.
     pub fn open(&self) -> Result<ObjectStoreTarget, String> {
-        let is_s3 = matches!(self, Location::S3 { .. });
+        let is_s3 = matches!(self, ArchiveLocation::S3 { .. });
         let s3 = is_s3.then(|| self.bucket(false)).transpose()?;
         Ok(ObjectStoreTarget {
             s3: s3.map(|it| (it.store, it.root)),
@@ -116,17 +116,17 @@ impl Location {
     }
 
     /// As [`open`](Self::open), for the files of tables. With `create`, a missing directory is made at once.
-    pub fn bucket(&self, create: bool) -> Result<Bucket, String> {
+    pub fn bucket(&self, create: bool) -> Result<ObjectStoreDir, String> {
         let opened = match self {
-            Location::Directory(path) => directory(path, create),
-            Location::S3 {
+            ArchiveLocation::Directory(path) => directory(path, create),
+            ArchiveLocation::S3 {
                 bucket,
                 prefix,
                 settings,
             } => s3(bucket, settings).map(|store| (store, prefix.clone())),
         };
         let (store, root) = opened.map_err(|error| format!("{self}: {}", with_causes(&error)))?;
-        Ok(Bucket { store, root })
+        Ok(ObjectStoreDir { store, root })
     }
 }
 
@@ -218,7 +218,7 @@ pub struct ObjectStoreTarget {
     /// A directory is opened for each call instead, within its time: a share may hang, or come and go.
     s3: Option<(Arc<dyn ObjectStore>, Name)>,
     name: String,
-    location: Location,
+    location: ArchiveLocation,
 }
 
 impl ObjectStoreTarget {
@@ -226,7 +226,7 @@ impl ObjectStoreTarget {
     pub fn table_backups(&self) -> CallFuture<Vec<String>> {
         let location = self.location.clone();
         self.call("listing", ("tables", false), |store, tables| async move {
-            if let Location::Directory(path) = location {
+            if let ArchiveLocation::Directory(path) = location {
                 let all = entries(path.join("tables")).await?.into_iter();
                 return Ok(all.filter(|it| it.1.is_dir()).map(|it| it.0).collect());
             }
@@ -251,10 +251,10 @@ impl ObjectStoreTarget {
         let (s3, location, name) = (self.s3.clone(), self.location.clone(), name.to_owned());
         let call = async move {
             let (store, prefix) = match location {
-                Location::Directory(path) => {
+                ArchiveLocation::Directory(path) => {
                     tokio::task::spawn_blocking(move || directory(&path, writes)).await??
                 }
-                Location::S3 { .. } => s3.expect("`open` has made it"),
+                ArchiveLocation::S3 { .. } => s3.expect("`open` has made it"),
             };
             Ok(call(store, prefix.join(name)).await?)
         };
@@ -297,7 +297,7 @@ impl ArchiveStorage for ObjectStoreTarget {
     fn list(&self, after: &str) -> CallFuture<Vec<(String, u64)>> {
         let location = self.location.clone();
         self.call("listing", (after, false), |store, after| async move {
-            if let Location::Directory(path) = location {
+            if let ArchiveLocation::Directory(path) = location {
                 let all = entries(path).await?.into_iter();
                 let later = all.filter(|it| it.1.is_file() && Some(&it.0[..]) > after.filename());
                 return Ok(later.map(|(name, it)| (name, it.len())).collect());
@@ -334,7 +334,7 @@ mod tests {
     async fn a_listing_skips_foreign_names() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("archive");
-        let target = Location::Directory(path.clone()).open().unwrap();
+        let target = ArchiveLocation::Directory(path.clone()).open().unwrap();
         assert_eq!(target.list("0").await, Ok(Vec::new()));
         std::fs::create_dir_all(path.join("tables/017-d2c3")).unwrap();
         std::os::unix::fs::symlink(".", path.join("latest")).unwrap();
@@ -357,7 +357,7 @@ mod tests {
                 "s3://bucket/a/b",
             ),
         ] {
-            assert_eq!(typed.parse::<Location>().unwrap().to_string(), shown);
+            assert_eq!(typed.parse::<ArchiveLocation>().unwrap().to_string(), shown);
         }
         for typed in [
             "",
@@ -367,7 +367,7 @@ mod tests {
             "s3://bucket?secret=x",
             "s3://bucket/a//b",
         ] {
-            let error = typed.parse::<Location>().unwrap_err();
+            let error = typed.parse::<ArchiveLocation>().unwrap_err();
             assert!(error.contains("expected a directory"), "{typed}: {error}");
         }
     }

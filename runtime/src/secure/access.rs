@@ -8,7 +8,7 @@ use base64::Engine;
 use parking_lot::RwLock;
 use rangekv_net::acceptor::PeerInfo;
 use rangekv_net::audit::AuditOutcome;
-use rangekv_net::tls::{Principal, Role, Tls};
+use rangekv_net::tls::{Principal, Role, TlsContext};
 use ring::digest::{digest, SHA256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,9 +24,9 @@ pub enum PublicEndpoint {
 
 /// Principals by the hash of their token. The time of a look-up therefore says nothing about a token.
 #[derive(Default)]
-pub struct Tokens(BTreeMap<Vec<u8>, Principal>);
+pub struct AuthTokenTable(BTreeMap<Vec<u8>, Principal>);
 
-impl Tokens {
+impl AuthTokenTable {
     /// Adds `principal`'s token. Returns who had the same token before.
     pub fn insert(&mut self, token: &str, principal: Principal) -> Option<Principal> {
         self.0.insert(
@@ -54,12 +54,12 @@ impl Tokens {
 #[derive(Default)]
 pub struct AccessControl {
     /// `None` = the node has no TLS, and knows no tokens.
-    pub tls: Option<Arc<Tls>>,
+    pub tls: Option<Arc<TlsContext>>,
     /// What needs neither TLS nor a role.
     pub public: Vec<PublicEndpoint>,
     /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
     pub certificate_ends_ms: RwLock<Option<u64>>,
-    pub(super) tokens: RwLock<Tokens>,
+    pub(super) tokens: RwLock<AuthTokenTable>,
 }
 
 /// The reason why a caller is not served. The text is for the caller.

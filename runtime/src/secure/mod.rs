@@ -1,13 +1,13 @@
 //! `--secure DIR`: certificates, tokens and roles. docs/guides/tls.md describes them for administrators.
 //!
-//! [`dir`] names the files, [`issue`] makes them, and [`watch`] keeps a node up to date with them. [`access`] decides
+//! [`dir`] names the files, [`issue_certs`] makes them, and [`reload`] keeps a node up to date with them. [`access`] decides
 //! about requests. TLS itself is in `net/`.
 
 pub mod access;
 pub mod dir;
-pub mod issue;
+pub mod issue_certs;
 pub mod login;
-pub mod watch;
+pub mod reload;
 
 use access::PublicEndpoint;
 use dir::SecureDir;

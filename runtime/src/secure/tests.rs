@@ -1,8 +1,8 @@
 //! Certificates of `issue`, on real connections between a dialer and a gate.
 
 use super::dir::{stem, SecureDir, CA, REVOKED};
-use super::watch::CredentialWatcher;
-use super::{issue, SecureOptions};
+use super::reload::CredentialWatcher;
+use super::{issue_certs, SecureOptions};
 use rangekv_net::acceptor::{Acceptor, ConnectionRules, PeerInfo};
 use rangekv_net::dial::Dialer;
 use rangekv_net::greeting::StoreHandshake;
@@ -11,7 +11,7 @@ use rangekv_net::poll::{Events, Poll, Readiness};
 use rangekv_net::relay::{self, Relay};
 use rangekv_net::socket::Socket;
 use rangekv_net::stream::MaybeTlsStream;
-use rangekv_net::tls::{Principal, Role, Tls, LINK};
+use rangekv_net::tls::{Principal, Role, TlsContext, LINK};
 use rangekv_proto::StoreId;
 use std::io::{self, ErrorKind, Write};
 use std::net::Shutdown;
@@ -31,15 +31,15 @@ impl Authority {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         let dir = SecureDir(root.path().join("certs"));
-        issue::create_authority(&dir).unwrap();
+        issue_certs::create_authority(&dir).unwrap();
         Authority { dir, _root: root }
     }
 
-    fn tls(&self, who: &str, allows_plain: bool) -> Option<Arc<Tls>> {
+    fn tls(&self, who: &str, allows_plain: bool) -> Option<Arc<TlsContext>> {
         let who: Principal = who.parse().unwrap();
-        issue::create_certificate(&self.dir, &self.dir, &who, &[], 2).unwrap();
+        issue_certs::create_certificate(&self.dir, &self.dir, &who, &[], 2).unwrap();
         let pem = self.dir.pem(Some(&stem(&who))).unwrap();
-        Some(Tls::new(pem.parse().unwrap(), allows_plain))
+        Some(TlsContext::new(pem.parse().unwrap(), allows_plain))
     }
 
     fn watch(&self, who: &str) -> anyhow::Result<CredentialWatcher> {
@@ -60,7 +60,7 @@ async fn gate(rules: ConnectionRules) -> Acceptor {
 /// Both ends of a connection to a port with `tls`, or the dialer's error.
 async fn connect(
     dialer: &Dialer,
-    tls: Option<Arc<Tls>>,
+    tls: Option<Arc<TlsContext>>,
 ) -> io::Result<(MaybeTlsStream, MaybeTlsStream, Arc<PeerInfo>)> {
     let mut gate = gate(ConnectionRules {
         tls,
@@ -114,7 +114,7 @@ async fn tls_goes_through_a_relay_to_the_store_that_is_meant() {
         loop {
             let (mut stream, _) = between.next().await;
             let (_, wanted) = link::read_greeting(&mut stream).await.unwrap();
-            assert_eq!(wanted, link::Purpose::Tunnel(StoreId(2)));
+            assert_eq!(wanted, link::ConnectionKind::Tunnel(StoreId(2)));
             drop(relay::serve(stream, &to_target).await);
         }
     });
@@ -335,7 +335,7 @@ fn a_node_knows_when_its_certificate_or_the_authority_ends() {
     };
     assert_eq!(days_left(&watch), 2);
     let n1 = "store/n1".parse().unwrap();
-    issue::create_certificate(&ours.dir, &ours.dir, &n1, &[], 20 * 365).unwrap();
+    issue_certs::create_certificate(&ours.dir, &ours.dir, &n1, &[], 20 * 365).unwrap();
     assert!(watch.poll().is_empty());
     assert_eq!(days_left(&watch) / 365, 10);
 }
@@ -354,10 +354,10 @@ fn a_node_starts_only_with_a_valid_certificate_of_its_own() {
     assert!(refusal("store/admin").contains("is the certificate of operator/admin"));
 
     let before = ours.dir.read(CA).unwrap();
-    assert!(issue::create_authority(&ours.dir).is_err());
+    assert!(issue_certs::create_authority(&ours.dir).is_err());
     assert_eq!(ours.dir.read(CA).unwrap(), before);
-    issue::rotate_authority(&ours.dir).unwrap();
+    issue_certs::rotate_authority(&ours.dir).unwrap();
     assert!(ours.watch("store/n1").is_ok());
-    assert_eq!(issue::retire_authorities(&ours.dir).unwrap(), 1);
+    assert_eq!(issue_certs::retire_authorities(&ours.dir).unwrap(), 1);
     assert!(refusal("store/n1").contains("UnknownIssuer"));
 }

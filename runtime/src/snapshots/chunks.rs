@@ -23,7 +23,7 @@ pub type Record<'a> = (&'a [u8], &'a [u8]);
 
 /// What is wrong with a received snapshot.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ChunkError {
+pub enum SnapshotChunkError {
     /// The bytes are not those that were sent.
     #[error("chunk {0}: checksum does not match")]
     Checksum(u64),
@@ -131,30 +131,33 @@ pub struct ChunkDecoder {
 
 impl ChunkDecoder {
     /// The records of the next chunk, all of them checked before the first is handed out.
-    pub fn records<'a>(&mut self, chunk: &'a SnapshotChunk) -> Result<Vec<Record<'a>>, ChunkError> {
+    pub fn records<'a>(
+        &mut self,
+        chunk: &'a SnapshotChunk,
+    ) -> Result<Vec<Record<'a>>, SnapshotChunkError> {
         let n = self.chunks;
         if self.complete {
-            return Err(ChunkError::AfterLast(n));
+            return Err(SnapshotChunkError::AfterLast(n));
         }
         let crc = crc32fast::hash(&chunk.records);
         if crc != chunk.crc {
-            return Err(ChunkError::Checksum(n));
+            return Err(SnapshotChunkError::Checksum(n));
         }
         self.total.update(&crc.to_le_bytes());
         self.chunks += 1;
         if chunk.last {
             if chunk.chunks != self.chunks || chunk.total_crc != self.total.clone().finalize() {
-                return Err(ChunkError::Total {
+                return Err(SnapshotChunkError::Total {
                     got: self.chunks,
                     counted: chunk.chunks,
                 });
             }
             self.complete = true;
         }
-        let records = split(&chunk.records).ok_or(ChunkError::Records(n))?;
+        let records = split(&chunk.records).ok_or(SnapshotChunkError::Records(n))?;
         for (key, _) in &records {
             if self.last_key.as_deref().is_some_and(|last| last >= *key) {
-                return Err(ChunkError::Order(n));
+                return Err(SnapshotChunkError::Order(n));
             }
             self.last_key = Some(key.to_vec());
         }

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The disk as the receiver of snapshots sees it.
-pub struct DiskBudget {
+pub struct SnapshotDiskBudget {
     free_bytes: Box<dyn Fn() -> io::Result<u64> + Send + Sync>,
     reserve_bytes: u64,
     /// What the snapshots under way have yet to write.
@@ -16,18 +16,18 @@ pub struct DiskBudget {
 
 /// The disk space for one snapshot. Dropping it gives back what was not written.
 pub struct DiskReservation<'a> {
-    budget: &'a DiskBudget,
+    budget: &'a SnapshotDiskBudget,
     size_bytes: u64,
     left_bytes: u64,
 }
 
-impl DiskBudget {
+impl SnapshotDiskBudget {
     /// `free_bytes` asks the disk.
     pub fn new(
         free_bytes: impl Fn() -> io::Result<u64> + Send + Sync + 'static,
         reserve_bytes: u64,
-    ) -> DiskBudget {
-        DiskBudget {
+    ) -> SnapshotDiskBudget {
+        SnapshotDiskBudget {
             free_bytes: Box::new(free_bytes),
             reserve_bytes,
             reserved_bytes: AtomicU64::new(0),
@@ -87,7 +87,7 @@ mod tests {
     fn snapshots_leave_the_reserve_free_and_small_ones_their_own_size() {
         let free = Arc::new(AtomicU64::new(1_000));
         let disk = free.clone();
-        let budget = DiskBudget::new(move || Ok(disk.load(Ordering::Relaxed)), 100);
+        let budget = SnapshotDiskBudget::new(move || Ok(disk.load(Ordering::Relaxed)), 100);
         let refusal = budget.reserve(901).err().unwrap();
         assert_eq!(refusal, "the disk has no room for a range of 901 bytes: 1000 bytes are free, and 1001 are needed");
         let mut first = budget.reserve(600).unwrap();

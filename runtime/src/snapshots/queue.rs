@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 /// A queue of work for threads: urgent work first, and otherwise in order of arrival.
 pub struct UrgencyQueue<T> {
     capacity: usize,
-    state: Mutex<QueueContents<T>>,
+    state: Mutex<UrgencyQueueState<T>>,
     arrived: Condvar,
 }
 
-struct QueueContents<T> {
+struct UrgencyQueueState<T> {
     urgent: VecDeque<T>,
     usual: VecDeque<T>,
     closed: bool,
@@ -21,7 +21,7 @@ impl<T> UrgencyQueue<T> {
     pub fn new(capacity: usize) -> Self {
         UrgencyQueue {
             capacity,
-            state: Mutex::new(QueueContents {
+            state: Mutex::new(UrgencyQueueState {
                 urgent: VecDeque::new(),
                 usual: VecDeque::new(),
                 closed: false,

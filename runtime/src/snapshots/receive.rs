@@ -8,13 +8,13 @@
 //! must stop. So a snapshot is refused at its first chunk if the disk has no space for it.
 
 use super::chunks::ChunkDecoder;
-use super::disk_budget::{DiskBudget, DiskReservation};
+use super::disk_budget::{DiskReservation, SnapshotDiskBudget};
 use super::is_large;
-use super::resume::{next_chunk, refused, resume_time, IncomingTransfer, STALL_MAX};
+use super::resume::{next_chunk, refused, resume_time, IncomingSnapshot, STALL_MAX};
 use crate::options::NodeOptions;
 use crate::rate_limiter::{least_rate, RateLimiter};
 use crate::trace::Tracer;
-use crate::worker_threads::disk::{free_bytes, DiskWatch};
+use crate::worker_threads::disk_space::{free_bytes, DiskSpaceMonitor};
 use crate::worker_threads::mailbox::Mailbox;
 use crate::world::RealMachine;
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Direction, Metrics};
-use rangekv_store::wire::{self, Envelope, EnvelopePayload};
+use rangekv_store::wire::{self, EnvelopePayload, RaftEnvelope};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,12 +59,12 @@ pub struct SnapshotReceiver {
     metrics: Arc<Metrics>,
     tracer: Option<Arc<Tracer>>,
     rate_limiter: Arc<RateLimiter>,
-    disk: Arc<DiskWatch>,
-    disk_budget: DiskBudget,
+    disk: Arc<DiskSpaceMonitor>,
+    disk_budget: SnapshotDiskBudget,
     /// Each writes a file: more at once would only slow each other down. For small snapshots, for large ones, and for an urgent large one.
     slots: [Arc<Semaphore>; 3],
     /// The latest snapshot of each range, after the term of its sender.
-    transfers: Mutex<BTreeMap<RangeId, (u64, Arc<IncomingTransfer>)>>,
+    transfers: Mutex<BTreeMap<RangeId, (u64, Arc<IncomingSnapshot>)>>,
 }
 
 impl SnapshotReceiver {
@@ -83,7 +83,10 @@ impl SnapshotReceiver {
             tracer: machine.tracer.clone(),
             rate_limiter,
             disk: machine.disk.clone(),
-            disk_budget: DiskBudget::new(move || free_bytes(&path), options.disk_reserve_bytes),
+            disk_budget: SnapshotDiskBudget::new(
+                move || free_bytes(&path),
+                options.disk_reserve_bytes,
+            ),
             slots: [turns, turns, 1].map(|turns| Arc::new(Semaphore::new(turns))),
             transfers: Mutex::default(),
         })
@@ -113,13 +116,13 @@ impl SnapshotReceiver {
     async fn begin(
         self: &Arc<Self>,
         first: &SnapshotChunk,
-    ) -> Result<Arc<IncomingTransfer>, String> {
+    ) -> Result<Arc<IncomingSnapshot>, String> {
         let (envelope, size_bytes) = (one_envelope(first)?, first.size_bytes);
         let EnvelopePayload::Raft(message) = &envelope.payload else {
             return Err("the first chunk carries a raft message".into());
         };
         let (range, (done, outcome)) = (envelope.range, watch::channel(None));
-        let (transfer, chunks) = IncomingTransfer::new(first.transfer, outcome);
+        let (transfer, chunks) = IncomingSnapshot::new(first.transfer, outcome);
         let transfer = Arc::new(transfer);
         {
             let mut transfers = self.transfers.lock();
@@ -187,9 +190,9 @@ impl SnapshotReceiver {
     fn stage(
         &self,
         runtime: &Handle,
-        transfer: &IncomingTransfer,
+        transfer: &IncomingSnapshot,
         mut chunks: mpsc::Receiver<SnapshotChunk>,
-        envelope: Envelope,
+        envelope: RaftEnvelope,
         size_bytes: u64,
         reservation: &mut DiskReservation<'_>,
     ) -> Result<u64, String> {
@@ -232,7 +235,7 @@ impl SnapshotReceiver {
     }
 }
 
-fn one_envelope(first: &SnapshotChunk) -> Result<Envelope, String> {
+fn one_envelope(first: &SnapshotChunk) -> Result<RaftEnvelope, String> {
     let mut envelopes = wire::decode(first.envelope.clone()).map_err(|e| e.to_string())?;
     match (envelopes.pop(), envelopes.is_empty()) {
         (Some(envelope), true) => Ok(envelope),

@@ -1,4 +1,4 @@
-//! Resumes a snapshot whose stream has broken. Both ends are here: [`deliver`] sends, and a [`IncomingTransfer`] receives.
+//! Resumes a snapshot whose stream has broken. Both ends are here: [`deliver`] sends, and a [`IncomingSnapshot`] receives.
 //!
 //! Chunks are numbered, and name their transfer. After a break the sender asks how many the receiver has, and opens a new stream
 //! behind them. The question is a stream of one chunk whose number is out of turn.
@@ -25,7 +25,7 @@ pub fn resume_time(size_bytes: u64) -> Duration {
 
 /// The reason why a snapshot was not delivered.
 #[derive(Debug, thiserror::Error)]
-pub enum DeliveryError {
+pub enum SnapshotSendError {
     /// The receiver does not take it now.
     #[error("refused: {0}")]
     Refused(String),
@@ -51,7 +51,7 @@ pub trait SnapshotLink {
 pub fn deliver(
     mut encoder: ChunkEncoder<'_>,
     link: &mut impl SnapshotLink,
-) -> Result<(), DeliveryError> {
+) -> Result<(), SnapshotSendError> {
     let question = SnapshotChunk {
         number: u64::MAX,
         ..SnapshotChunk::default()
@@ -60,13 +60,13 @@ pub fn deliver(
     loop {
         let error = match link.stream(&mut encoder) {
             Ok(ack) if ack.accepted => return Ok(()),
-            Ok(ack) => return Err(DeliveryError::Refused(ack.reason)),
+            Ok(ack) => return Err(SnapshotSendError::Refused(ack.reason)),
             Err(error) => error,
         };
         let broke = Instant::now();
         let ack = loop {
             if !link.pause(broke) {
-                return Err(DeliveryError::Broken(error));
+                return Err(SnapshotSendError::Broken(error));
             }
             match link.stream(&mut once(question.clone())) {
                 Ok(ack) => break ack,
@@ -79,13 +79,13 @@ pub fn deliver(
         if ack.staged_chunks > staged {
             (staged, progressed) = (ack.staged_chunks, Instant::now());
         } else if ack.staged_chunks == 0 || !link.pause(progressed) {
-            return Err(DeliveryError::Broken(format!(
+            return Err(SnapshotSendError::Broken(format!(
                 "{error}; then {}",
                 ack.reason
             )));
         }
         if !encoder.rewind(staged) {
-            return Err(DeliveryError::Broken(format!(
+            return Err(SnapshotSendError::Broken(format!(
                 "{error}; then chunk {staged} was unknown"
             )));
         }
@@ -94,7 +94,7 @@ pub fn deliver(
 }
 
 /// The receiver's end of one snapshot: joins its streams for the thread that stages it.
-pub struct IncomingTransfer {
+pub struct IncomingSnapshot {
     /// See [`SnapshotChunk::transfer`].
     pub id: u64,
     /// Tells the thread to give the snapshot up.
@@ -108,13 +108,13 @@ pub struct IncomingTransfer {
 /// The thread's answer, once it has ended.
 type AckReceiver = watch::Receiver<Option<SnapshotAck>>;
 
-impl IncomingTransfer {
+impl IncomingSnapshot {
     /// A transfer without chunks yet, and where the thread gets them.
     pub fn new(id: u64, outcome: AckReceiver) -> (Self, mpsc::Receiver<SnapshotChunk>) {
         // One chunk waits while another one is written.
         let (chunks, to_stage) = mpsc::channel(1);
         let (cancel, given) = Default::default();
-        let transfer = IncomingTransfer {
+        let transfer = IncomingSnapshot {
             id,
             cancel,
             given,
@@ -207,7 +207,7 @@ mod tests {
 
     struct FaultyLink {
         runtime: Runtime,
-        transfer: IncomingTransfer,
+        transfer: IncomingSnapshot,
         faults: std::vec::IntoIter<Fault>,
         late: Option<SnapshotChunk>,
         pauses: usize,
@@ -262,7 +262,7 @@ mod tests {
     fn send(records: &Records, faults: &[Fault]) -> Result<usize, String> {
         let runtime = Builder::new_current_thread().enable_time().build().unwrap();
         let (done, outcome) = watch::channel(None);
-        let (transfer, mut chunks) = IncomingTransfer::new(7, outcome);
+        let (transfer, mut chunks) = IncomingSnapshot::new(7, outcome);
         let staged = runtime.spawn(async move {
             let (mut decoder, mut staged) = (ChunkDecoder::default(), Records::new());
             while !decoder.is_complete() {

@@ -8,9 +8,9 @@
 use super::chunks::ChunkEncoder;
 use super::is_large;
 use super::queue::UrgencyQueue;
-use super::resume::{deliver, resume_time, DeliveryError, SnapshotLink, STALL_MAX};
+use super::resume::{deliver, resume_time, SnapshotLink, SnapshotSendError, STALL_MAX};
 use crate::clock;
-use crate::rate_limiter::{least_rate, LogGrowth, RateLimiter};
+use crate::rate_limiter::{least_rate, RaftLogGrowth, RateLimiter};
 use crate::running_node::RunningNode;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
@@ -36,10 +36,10 @@ const WAITING_PER_THREAD: usize = 2;
 const PUT_OFF: Duration = Duration::from_secs(3);
 
 /// Hands snapshots to the threads.
-pub struct SnapshotSender(Arc<Shared>);
+pub struct SnapshotSender(Arc<SnapshotSenderState>);
 
 /// What the threads share.
-struct Shared {
+struct SnapshotSenderState {
     node: Arc<RunningNode>,
     /// Small snapshots, and their sizes in bytes.
     queue: UrgencyQueue<(SnapshotToSend, u64)>,
@@ -55,7 +55,7 @@ impl SnapshotSender {
         rate_limiter: Arc<RateLimiter>,
         node: &Arc<RunningNode>,
     ) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SnapshotSenderState {
             node: node.clone(),
             queue: UrgencyQueue::new(threads * WAITING_PER_THREAD),
             large_slots: Arc::new(Semaphore::new(threads + 1)),
@@ -122,7 +122,7 @@ fn put_off(snapshot: &SnapshotToSend, node: &RunningNode) {
     });
 }
 
-impl Shared {
+impl SnapshotSenderState {
     fn run(&self) {
         lower_priority(BACKGROUND);
         while let Some((snapshot, size_bytes)) = self.queue.take() {
@@ -136,14 +136,14 @@ impl Shared {
     fn send(&self, snapshot: &SnapshotToSend, size_bytes: u64) {
         let (node, group, to) = (&self.node, snapshot.range.id.0, snapshot.to);
         let work = node.tracer.as_ref().map(|it| it.begin("snapshot send"));
-        let mut link = GrpcLink {
+        let mut link = GrpcSnapshotLink {
             shared: self,
             snapshot,
             size_bytes,
             transfer: rand::random::<u64>().max(1),
             began: Instant::now(),
             bytes: 0,
-            growth: LogGrowth::default(),
+            growth: RaftLogGrowth::default(),
         };
         let sent = deliver(
             ChunkEncoder::new(&|from, visit| snapshot.scan(from, visit)),
@@ -154,7 +154,7 @@ impl Shared {
             work.with("rangekv.range", group as i64)
                 .with("rangekv.to", to.0 as i64)
                 .with("rangekv.bytes", bytes as i64)
-                .end(sent.as_ref().err().map(DeliveryError::to_string));
+                .end(sent.as_ref().err().map(SnapshotSendError::to_string));
         }
         match &sent {
             Ok(()) => tracing::info!(group, %to, bytes, ?elapsed, "snapshot sent"),
@@ -166,25 +166,25 @@ impl Shared {
         let snapshots = &node.shared.metrics.snapshots;
         match sent {
             Ok(()) if !snapshot.is_wanted() => snapshots.of(SnapshotEvent::Sent).increment(),
-            Err(DeliveryError::Refused(_)) => put_off(snapshot, node),
+            Err(SnapshotSendError::Refused(_)) => put_off(snapshot, node),
             sent => node.mailbox.push(outcome(snapshot, sent.is_ok())),
         }
     }
 }
 
 /// Opens a connection for each stream of one snapshot.
-struct GrpcLink<'a> {
-    shared: &'a Shared,
+struct GrpcSnapshotLink<'a> {
+    shared: &'a SnapshotSenderState,
     snapshot: &'a SnapshotToSend,
     size_bytes: u64,
     transfer: u64,
     began: Instant,
     /// Of the records that were sent so far.
     bytes: u64,
-    growth: LogGrowth,
+    growth: RaftLogGrowth,
 }
 
-impl GrpcLink<'_> {
+impl GrpcSnapshotLink<'_> {
     /// Completes a chunk, and waits until it may leave.
     fn prepare(&mut self, chunk: &mut SnapshotChunk) {
         chunk.transfer = self.transfer;
@@ -210,7 +210,7 @@ impl GrpcLink<'_> {
     }
 }
 
-impl SnapshotLink for GrpcLink<'_> {
+impl SnapshotLink for GrpcSnapshotLink<'_> {
     fn stream(
         &mut self,
         chunks: &mut dyn Iterator<Item = SnapshotChunk>,

@@ -58,7 +58,7 @@ impl SpanBatcher {
             .with_context(|| format!("--otlp-endpoint '{endpoint}'"))?;
         otlp.set_resource(resource);
         let metrics = Arc::<SpanCounts>::default();
-        let exporter = Exporter {
+        let exporter = OtlpSpanExporter {
             otlp: Arc::new(otlp),
             endpoint: endpoint.to_owned(),
             runtime: Handle::current(),
@@ -96,22 +96,22 @@ impl SpanBatcher {
 
 /// Runs the OTLP exporter on our runtime, because the thread that builds batches has no timers.
 #[derive(Debug)]
-struct Exporter {
+struct OtlpSpanExporter {
     otlp: Arc<opentelemetry_otlp::SpanExporter>,
     endpoint: String,
     runtime: Handle,
     metrics: Arc<SpanCounts>,
-    unlogged_losses: Mutex<UnloggedLosses>,
+    unlogged_losses: Mutex<LostSpanCount>,
 }
 
 /// Lost spans that have not been logged yet.
 #[derive(Debug, Default)]
-struct UnloggedLosses {
+struct LostSpanCount {
     lost: usize,
     complained: Option<Instant>,
 }
 
-impl UnloggedLosses {
+impl LostSpanCount {
     /// Adds `lost` spans. Returns the number of spans to log now, if a message is due.
     fn due(&mut self, lost: usize, now: Instant) -> Option<usize> {
         self.lost += lost;
@@ -124,7 +124,7 @@ impl UnloggedLosses {
     }
 }
 
-impl SpanExporter for Exporter {
+impl SpanExporter for OtlpSpanExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let count = batch.len();
         self.metrics.waiting.fetch_sub(count, Ordering::Relaxed);
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn losses_are_logged_once_in_a_while_and_none_is_forgotten() {
-        let mut unlogged_losses = UnloggedLosses::default();
+        let mut unlogged_losses = LostSpanCount::default();
         let began = Instant::now();
         let after = |seconds| began + Duration::from_secs(seconds);
         assert_eq!(unlogged_losses.due(0, after(0)), None);

@@ -24,7 +24,7 @@ use rangekv_node::identity::Identity;
 use rangekv_node::trace::CurrentTrace;
 use rangekv_proto::TraceMark;
 use rangekv_router::trace::AnsweredTrace;
-use rangekv_store::trace::{Election, RequestTimings};
+use rangekv_store::trace::{ElectionTrace, RequestTimings};
 use spans::{root, unix, RootSpan};
 use std::future::Future;
 use std::sync::Arc;
@@ -117,7 +117,7 @@ impl Tracer {
     pub fn worker(
         &self,
         traced: impl Iterator<Item = RequestTimings>,
-        elections: impl Iterator<Item = Election>,
+        elections: impl Iterator<Item = ElectionTrace>,
     ) {
         let (now, now_ns) = (SystemTime::now(), clock::mono_ns());
         let wall_time = |mono_ns: u64| now - Duration::from_nanos(now_ns.saturating_sub(mono_ns));

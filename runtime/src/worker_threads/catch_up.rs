@@ -8,11 +8,11 @@
 
 use super::mailbox::Mailbox;
 use crate::clock;
-use crate::rate_limiter::{LogGrowth, RateLimiter, RATE_MAX};
+use crate::rate_limiter::{RaftLogGrowth, RateLimiter, RATE_MAX};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::Metrics;
-use rangekv_store::replica::catch_up::LogRead;
+use rangekv_store::replica::catch_up::LogReadJob;
 use rangekv_store::replica::install::InstallJob;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,7 +28,7 @@ const LEAD: u64 = 4;
 
 /// The threads end when this is dropped.
 pub struct CatchUpThreads {
-    reads: Sender<LogRead>,
+    reads: Sender<LogReadJob>,
     /// So many of them are urgent.
     urgent: Arc<AtomicUsize>,
     installations: Sender<InstallJob>,
@@ -37,11 +37,11 @@ pub struct CatchUpThreads {
 impl CatchUpThreads {
     /// Starts the threads. Results go to `mailbox`.
     pub fn start(mailbox: &Arc<Mailbox>, metrics: Arc<Metrics>) -> io::Result<Self> {
-        let (reads, to_read) = channel::<LogRead>();
+        let (reads, to_read) = channel::<LogReadJob>();
         let rate_limiter = RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox.clone());
         let urgent = Arc::<AtomicUsize>::default();
         let waiting = urgent.clone();
-        let (mut growth, results) = (LogGrowth::default(), mailbox.clone());
+        let (mut growth, results) = (RaftLogGrowth::default(), mailbox.clone());
         crate::spawn_thread("catch-up", move || {
             lower_priority(BACKGROUND);
             for read in to_read {
@@ -71,7 +71,7 @@ impl CatchUpThreads {
     }
 
     /// Has entries read. Never blocks.
-    pub fn read(&self, read: LogRead) {
+    pub fn read(&self, read: LogReadJob) {
         self.urgent
             .fetch_add(read.is_urgent.into(), Ordering::Relaxed);
         self.reads.send(read).expect(ALIVE);

@@ -4,7 +4,7 @@
 //! Invariant damaged-files-outlive-the-repair: the files are deleted only when no range counts on a removed store any more. There is
 //! one exception, because the repair needs space: the disk has less free than they take, and all ranges have their majorities.
 
-use super::disk::directory_bytes;
+use super::disk_space::directory_bytes;
 use crate::running_node::RunningNode;
 use rangekv_node::admin::ClusterAdmin;
 use rangekv_node::health::checks::{NO_LEADER, NO_MAJORITY, REPLICA_REPLACED, STORE_MENDING};
@@ -36,8 +36,6 @@ const STORE_FILES: &[&str] = &[
     "RUNS",
     "WITNESS",
     "FOUNDED",
-    "RUNS",
-    "WITNESS",
     "OPENED",
     "INCARNATION",
 ];
@@ -47,7 +45,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The check `replica-replaced` fails for so long afterwards.
 const REPLACED_SHOWN: Duration = Duration::from_secs(86_400);
 
-/// Whether an error of [`open`](super::storage::open) means that data is lost. Other errors may pass.
+/// Whether an error of [`open`](super::open_store::open) means that data is lost. Other errors may pass.
 pub fn is_damage(error: &anyhow::Error) -> bool {
     let inspected = error.downcast_ref();
     inspected.is_some_and(InspectionError::is_damage)

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-struct DirectoryWatch {
+struct DataDirWatcher {
     pins: PinnedFiles,
     /// RocksDB's directory.
     db: PathBuf,
@@ -36,7 +36,7 @@ pub fn start(pins: PinnedFiles, membership: &Membership) -> io::Result<()> {
     }
     pins.pin_name(root.join("IDENTITY"));
     pins.pin_name(db.join("CURRENT"));
-    let mut watch = DirectoryWatch {
+    let mut watch = DataDirWatcher {
         pins,
         db,
         manifest: None,
@@ -56,7 +56,7 @@ pub fn start(pins: PinnedFiles, membership: &Membership) -> io::Result<()> {
     })
 }
 
-impl DirectoryWatch {
+impl DataDirWatcher {
     fn look(&mut self) -> io::Result<()> {
         let suspected = self.suspected.take();
         let followed = self.follow_manifest();

@@ -1,7 +1,7 @@
 //! Keeps reads from disk off the worker and the frontends' threads, while such reads take much of their time.
 //!
 //! Most reads that miss the caches find their block in the kernel's memory, and are quicker than a change of threads. So
-//! threads read by themselves, and note how long they wait for the disk ([`DiskWaits`]). Beyond a twentieth of the time,
+//! threads read by themselves, and note how long they wait for the disk ([`DiskWaitTime`]). Beyond a twentieth of the time,
 //! the store counts as *cold*. A request whose records are not in memory then waits while another thread reads them.
 //!
 //! That thread [prefetches](LocalReader::prefetch) by a dry run of the command, so it also reads the elements of large collections. It stops after
@@ -41,12 +41,12 @@ const HELD_BYTES_MAX: usize = 4 << 20;
 
 /// The time that threads have lately waited for the disk.
 #[derive(Default)]
-pub struct DiskWaits {
+pub struct DiskWaitTime {
     /// When those waits will be no more than their part of the time, monotonic ns.
     even_ns: AtomicU64,
 }
 
-impl DiskWaits {
+impl DiskWaitTime {
     /// The calling thread has done work that may have read records. Times are monotonic ns.
     #[inline]
     pub fn note(&self, began_ns: u64, ended_ns: u64) {
@@ -109,7 +109,7 @@ type PrefetchHandle = Arc<PrefetchJob>;
 /// Has the records of a request read; `None` = they are in memory.
 type PrefetchFn = Box<dyn Fn(&Request) -> Option<PrefetchHandle> + Send>;
 
-struct HeldRequest {
+struct PrefetchWaiter {
     event: Event,
     bytes: usize,
     since_ns: u64,
@@ -119,7 +119,7 @@ struct HeldRequest {
 /// The requests that wait for the disk, or behind one that does. The threads end when this is dropped.
 pub struct PrefetchQueue {
     fetch: PrefetchFn,
-    held: BTreeMap<RangeId, VecDeque<HeldRequest>>,
+    held: BTreeMap<RangeId, VecDeque<PrefetchWaiter>>,
     held_bytes: usize,
 }
 
@@ -127,7 +127,7 @@ impl PrefetchQueue {
     /// Starts the threads. They wake the consumer of `mailbox` after each request.
     pub fn start(
         reader: &LocalReader,
-        waits: &Arc<DiskWaits>,
+        waits: &Arc<DiskWaitTime>,
         mailbox: &Arc<Mailbox>,
         metrics: Arc<Metrics>,
     ) -> io::Result<Self> {
@@ -193,12 +193,15 @@ impl PrefetchQueue {
             }
             let (range, bytes) = (request.range, request_bytes(request));
             self.held_bytes += bytes;
-            self.held.entry(range).or_default().push_back(HeldRequest {
-                event,
-                bytes,
-                since_ns: now_ns,
-                warm,
-            });
+            self.held
+                .entry(range)
+                .or_default()
+                .push_back(PrefetchWaiter {
+                    event,
+                    bytes,
+                    since_ns: now_ns,
+                    warm,
+                });
         }
         if self.held_bytes > HELD_BYTES_MAX {
             return self.release_all(events);
@@ -214,7 +217,7 @@ impl PrefetchQueue {
         self.release(events, |_| true);
     }
 
-    fn release(&mut self, events: &mut Vec<Event>, may_go: impl Fn(&HeldRequest) -> bool) {
+    fn release(&mut self, events: &mut Vec<Event>, may_go: impl Fn(&PrefetchWaiter) -> bool) {
         self.held.retain(|_, queue| {
             let count = queue.iter().take_while(|held| may_go(held)).count();
             for held in queue.drain(..count) {
@@ -235,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_store_is_cold_while_waits_take_more_than_their_part() {
-        let (waits, mut now_ns) = (DiskWaits::default(), 1_000 * MS);
+        let (waits, mut now_ns) = (DiskWaitTime::default(), 1_000 * MS);
         let mut after = |count, took_ns, every_ns| {
             for _ in 0..count {
                 now_ns += every_ns;

@@ -5,7 +5,7 @@
 
 use super::disk_reads::PrefetchQueue;
 use super::lockstep::DeferredRoundWork;
-use super::mailbox::{Inbox, InboxStatus};
+use super::mailbox::{MailboxReceiver, MailboxStatus};
 use super::pool::WorkerPool;
 use super::round::RoundContext;
 use super::watchdog::WorkerStepCounter;
@@ -28,7 +28,7 @@ const CHECKS_MAX_NS: u64 = 5_000_000;
 #[inline(never)]
 pub fn run(
     worker: &mut Worker,
-    inbox: Inbox,
+    inbox: MailboxReceiver,
     ports: &Mutex<PolledSockets>,
     mut warming: PrefetchQueue,
     rounds: &RoundContext,
@@ -54,7 +54,7 @@ pub fn run(
         pulse.begin();
         links.turns(|_, _| {});
         drop(links);
-        let is_closed = inbox.take(&mut events) == InboxStatus::Closed;
+        let is_closed = inbox.take(&mut events) == MailboxStatus::Closed;
         let began_ns = clock::mono_ns();
         let is_cold = rounds.node.stores.disk_waits.is_cold(began_ns);
         let may_check = || is_cold && clock::mono_ns() < began_ns + CHECKS_MAX_NS;

@@ -12,13 +12,13 @@
 use parking_lot::{Condvar, Mutex};
 use rangekv_proto::{ReplySink, StoreId};
 use rangekv_store::log::SyncJob;
-use rangekv_store::wire::Envelope;
+use rangekv_store::wire::RaftEnvelope;
 use std::sync::Arc;
 
 /// The sends and the sync that rounds leave for their common end.
 #[derive(Default)]
 pub struct DeferredRoundWork {
-    pub envelopes: Vec<(StoreId, Envelope)>,
+    pub envelopes: Vec<(StoreId, RaftEnvelope)>,
     /// The receivers of replies.
     pub to_nudge: Vec<Arc<dyn ReplySink>>,
     /// The newest job. It stands for the others.
@@ -28,12 +28,12 @@ pub struct DeferredRoundWork {
 /// Keeps the rounds of a store's workers in lockstep, so that they share frames and syncs.
 #[derive(Default)]
 pub struct Lockstep {
-    state: Mutex<State>,
+    state: Mutex<LockstepState>,
     ended: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct LockstepState {
     /// Workers that have not finished. The last one counts until it has done the rest.
     workers: usize,
     rest: DeferredRoundWork,

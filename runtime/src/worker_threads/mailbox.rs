@@ -98,13 +98,13 @@ struct MailboxContents {
 }
 
 /// The consumer's end.
-pub struct Inbox {
+pub struct MailboxReceiver {
     mailbox: Arc<Mailbox>,
 }
 
-/// The state in which [`Inbox::take`] found the mailbox.
+/// The state in which [`MailboxReceiver::take`] found the mailbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InboxStatus {
+pub enum MailboxStatus {
     /// Perhaps nothing, but more may come.
     Open,
     /// Closed; what was taken is the last.
@@ -116,7 +116,7 @@ pub fn mailbox(
     limits: MailboxLimits,
     metrics: Arc<Metrics>,
     waker: Arc<Waker>,
-) -> (Arc<Mailbox>, Inbox) {
+) -> (Arc<Mailbox>, MailboxReceiver) {
     let mailbox = Arc::new(Mailbox {
         queue: Mutex::default(),
         waker,
@@ -127,7 +127,7 @@ pub fn mailbox(
         pacer: Mutex::default(),
         busy_percent: Arc::default(),
     });
-    (mailbox.clone(), Inbox { mailbox })
+    (mailbox.clone(), MailboxReceiver { mailbox })
 }
 
 impl Mailbox {
@@ -289,9 +289,9 @@ impl Mailbox {
     }
 }
 
-impl Inbox {
+impl MailboxReceiver {
     /// Swaps all that is there for the empty `events`.
-    pub fn take(&self, events: &mut Vec<Event>) -> InboxStatus {
+    pub fn take(&self, events: &mut Vec<Event>) -> MailboxStatus {
         assert!(
             events.is_empty(),
             "{} events were not handled",
@@ -325,9 +325,9 @@ impl Inbox {
             }
         }
         if closed {
-            InboxStatus::Closed
+            MailboxStatus::Closed
         } else {
-            InboxStatus::Open
+            MailboxStatus::Open
         }
     }
 
@@ -433,7 +433,7 @@ mod tests {
         }
     }
 
-    fn mailbox(limits: MailboxLimits) -> (Arc<Mailbox>, Inbox) {
+    fn mailbox(limits: MailboxLimits) -> (Arc<Mailbox>, MailboxReceiver) {
         let (_, waker) = Poll::new().unwrap();
         super::mailbox(limits, Arc::default(), waker)
     }
@@ -464,7 +464,7 @@ mod tests {
         assert_eq!(answers.iter().map(|a| a.0).collect::<Vec<_>>(), [3, 4]);
         assert!(matches!(answers[0].1, Err(RequestError::Busy { .. })));
         let mut events = Vec::new();
-        assert_eq!(inbox.take(&mut events), InboxStatus::Open);
+        assert_eq!(inbox.take(&mut events), MailboxStatus::Open);
         assert_eq!(tokens(&events), [0, 1, 2]);
         mailbox.request(request(1), sink.clone(), 9);
         assert!(sink.0.lock().is_empty());
@@ -487,10 +487,10 @@ mod tests {
         };
         (0..3_000).for_each(send);
         let mut events = Vec::new();
-        assert_eq!(inbox.take(&mut events), InboxStatus::Open);
+        assert_eq!(inbox.take(&mut events), MailboxStatus::Open);
         assert_eq!(first_of_request_streams(&events).len(), 1);
         inbox.put_back(events.split_off(10));
-        assert_eq!(inbox.take(&mut Vec::new()), InboxStatus::Open);
+        assert_eq!(inbox.take(&mut Vec::new()), MailboxStatus::Open);
         send(3_000);
         inbox.put_back(Vec::new());
         send(3_001);
@@ -517,14 +517,14 @@ mod tests {
             );
         };
         (0..4).for_each(|token| send(token, 1, token == 0));
-        assert_eq!(inbox.take(&mut Vec::new()), InboxStatus::Open);
+        assert_eq!(inbox.take(&mut Vec::new()), MailboxStatus::Open);
         for (token, connection, is_first) in
             [(4, 1, false), (5, 2, false), (6, 1, true), (7, 1, false)]
         {
             send(token, connection, is_first);
         }
         let mut events = Vec::new();
-        assert_eq!(inbox.take(&mut events), InboxStatus::Open);
+        assert_eq!(inbox.take(&mut events), MailboxStatus::Open);
         assert_eq!(tokens(&events), [5, 6, 7]);
     }
 
@@ -578,7 +578,7 @@ mod tests {
         mailbox.request(request(1), sink.clone(), 2);
         mailbox.push(Event::Drain);
         let mut events = Vec::new();
-        assert_eq!(inbox.take(&mut events), InboxStatus::Closed);
+        assert_eq!(inbox.take(&mut events), MailboxStatus::Closed);
         assert_eq!(events.len(), 1);
         assert!(matches!(
             sink.0.lock()[..],
@@ -624,7 +624,7 @@ mod tests {
                         seen[from.0 as usize] += 1;
                     }
                 }
-                if taken == InboxStatus::Closed {
+                if taken == MailboxStatus::Closed {
                     return seen;
                 }
                 if inbox.fall_asleep(false) {

@@ -8,7 +8,7 @@
 //! slowest. If this limits the store, its rounds grow. From [`SLOW_ROUND_NS`] on, each worker goes at its own pace.
 
 use super::lockstep::{DeferredRoundWork, Lockstep};
-use super::mean::MovingAverage;
+use super::moving_average::MovingAverage;
 use super::round::RoundContext;
 use crate::clock;
 use crossbeam::channel::{bounded, Receiver, Sender};
@@ -40,7 +40,7 @@ pub enum WorkerMode {
 
 /// What the threads of a pool share.
 #[derive(Default)]
-struct Shared {
+struct WorkerPoolState {
     lockstep: Lockstep,
     /// The mean processor time of a secondary worker's round, ns.
     round_ns: MovingAverage<8>,
@@ -56,7 +56,7 @@ pub struct WorkerPool {
     /// When the load was last measured, monotonic ns, and the first worker's processor time then.
     measured_ns: (u64, u64),
     busiest_percent: Arc<AtomicU64>,
-    shared: Arc<Shared>,
+    shared: Arc<WorkerPoolState>,
 }
 
 impl WorkerPool {
@@ -69,7 +69,7 @@ impl WorkerPool {
         rounds: &'scope RoundContext,
         busiest_percent: Arc<AtomicU64>,
     ) -> io::Result<Self> {
-        let (mut secondaries, shared) = (Vec::new(), Arc::<Shared>::default());
+        let (mut secondaries, shared) = (Vec::new(), Arc::<WorkerPoolState>::default());
         for number in 2..=*workers.end() {
             let secondary =
                 worker.add_secondary_worker(|it| it.measure_with(Box::new(clock::mono_ns)));
@@ -173,7 +173,7 @@ fn run_secondary(
     secondary: &SecondaryWorker,
     calls: &Receiver<WorkerMode>,
     rounds: &RoundContext,
-    shared: &Shared,
+    shared: &WorkerPoolState,
     used_ns: &AtomicU64,
 ) {
     // A secondary worker has no watchdog: the first worker waits for one that hangs.

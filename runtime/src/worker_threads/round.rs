@@ -1,14 +1,14 @@
 //! One round of the worker, or of a secondary worker: handle, write, send, sync, send, reply.
 //!
 //! A leader's appends may leave before its own sync, and do, so that followers write at the same time. If the sync comes
-//! after the round ([`super::syncers`], [`super::lockstep`]), each store gets one frame for the whole round.
+//! after the round ([`super::log_sync`], [`super::lockstep`]), each store gets one frame for the whole round.
 //!
 //! A round takes requests for [`REQUESTS_MAX`] at most. Others wait: a leader that answered thousands of large reads in
 //! one round would meanwhile say nothing to its followers, and hold all the replies.
 
 use super::catch_up::CatchUpThreads;
 use super::lockstep::DeferredRoundWork;
-use super::syncers::LogSyncThreads;
+use super::log_sync::LogSyncThreads;
 use crate::clock;
 use crate::fair_share::WorkOwner;
 use crate::running_node::RunningNode;
@@ -16,7 +16,7 @@ use crate::snapshots::SnapshotSender;
 use rangekv_proto::StoreId;
 use rangekv_store::event::{is_refusable, ClockReading, Event, OffloadedWork, Outbox};
 use rangekv_store::metrics::MessageDrop;
-use rangekv_store::wire::{self, Envelope};
+use rangekv_store::wire::{self, RaftEnvelope};
 use rangekv_store::worker::Worker;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -128,7 +128,7 @@ impl RoundContext {
     }
 
     /// Sends one frame to each store, or drops it. The order for each store is kept. Never blocks.
-    fn send(&self, envelopes: impl Iterator<Item = (StoreId, Envelope)>) {
+    fn send(&self, envelopes: impl Iterator<Item = (StoreId, RaftEnvelope)>) {
         let transport = &self.node.stores.transport;
         for (store, envelopes) in by_store(envelopes) {
             if !transport.send_raft(store, wire::encode(&envelopes)) {

@@ -14,9 +14,9 @@
 
 use super::invalid;
 use crate::meta;
+use crate::raft_storage::conf_state;
 use crate::replica::ready::RoundOutput;
-use crate::replica::{Replica, ReplicaContext, Waiter};
-use crate::storage::conf_state;
+use crate::replica::{ReceivedRequest, Replica, ReplicaContext};
 use bytes::Bytes;
 use prost::Message as _;
 use protobuf::Message as _;
@@ -31,7 +31,7 @@ impl Replica {
     pub(super) fn propose_conf_change(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         change: ChangeReplicas,
     ) {
         let d = self.expect_descriptor().clone();

@@ -39,7 +39,7 @@ use crate::event::ClockReading;
 use crate::meta::{self, MergeRole, MergeTombstone};
 use crate::payload;
 use crate::replica::ready::RoundOutput;
-use crate::replica::{copy_mark, Completions, Replica, ReplicaContext, Waiter};
+use crate::replica::{copy_mark, Completions, ReceivedRequest, Replica, ReplicaContext};
 use rangekv_proto::internal::{self as pb, merge_entry as step, merge_entry::Step};
 use rangekv_proto::{
     Epoch, RangeDescriptor, RangeId, ReplicaRole, RequestError, StoreId, INITIAL_INDEX,
@@ -49,7 +49,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// State that only the leader of an absorbing range has.
 pub struct MergeDriver {
-    waiter: Option<Waiter>,
+    waiter: Option<ReceivedRequest>,
     /// Monotonic ns at which the merge is given up, unless all replicas of the other range are frozen by then.
     pub(crate) until_ns: u64,
     /// Stores whose replica of the source is frozen, and the index of its `Freeze`.
@@ -64,7 +64,7 @@ pub(crate) struct MergeState {
     /// The merge in `current` is over for the other range as well.
     pub released: bool,
     /// Requested merges, for the worker to begin.
-    pub asked: Vec<(Waiter, pb::admin_command::Merge)>,
+    pub asked: Vec<(ReceivedRequest, pb::admin_command::Merge)>,
     /// Ranges absorbed by the snapshot that raft holds. Installing it removes this store's replicas of them.
     pub absorbed_by_snapshot: Vec<MergeTombstone>,
 }
@@ -216,10 +216,10 @@ impl Replica {
     pub(crate) fn propose_begin(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         asked: &pb::admin_command::Merge,
         source: &Replica,
-    ) -> Option<Waiter> {
+    ) -> Option<ReceivedRequest> {
         match self.check_merge(ctx, asked, source) {
             Ok(()) => {}
             Err(MergeObstacle::SlowWrites) => return Some(waiter),
@@ -543,12 +543,12 @@ impl Replica {
     }
 
     /// Answers a repeated request for a finished merge.
-    pub(crate) fn merged_already(&self, waiter: Waiter) {
+    pub(crate) fn merged_already(&self, waiter: ReceivedRequest) {
         let d = self.expect_descriptor();
         waiter.complete(Ok(ranges_reply(&[d])));
     }
 
-    fn take_merge_waiter(&mut self) -> Option<Waiter> {
+    fn take_merge_waiter(&mut self) -> Option<ReceivedRequest> {
         self.lead_mut()?.merge.take()?.waiter
     }
 }

@@ -1,19 +1,19 @@
 //! Commands that change a range itself: split, merge, membership, leader transfer.
 
+mod barrier;
 pub(crate) mod conf_change;
-mod leadership;
 pub(crate) mod merge;
 mod split;
 mod status;
 mod transfer;
 
-use crate::replica::{Replica, ReplicaContext, Waiter};
+use crate::replica::{ReceivedRequest, Replica, ReplicaContext};
 use bytes::Bytes;
 use prost::Message as _;
 use rangekv_proto::internal::{admin_command::Kind, AdminCommand};
 use rangekv_proto::{internal as pb, RangeDescriptor, RequestError};
 
-pub(crate) fn invalid(waiter: Waiter, why: impl Into<String>) {
+pub(crate) fn invalid(waiter: ReceivedRequest, why: impl Into<String>) {
     waiter.complete(Err(RequestError::Invalid(why.into())));
 }
 
@@ -36,7 +36,7 @@ impl Replica {
     pub(crate) fn propose_admin(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         command: &Bytes,
         confirmed: bool,
     ) {

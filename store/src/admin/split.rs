@@ -16,7 +16,7 @@ use crate::bugs::{self, Bug};
 use crate::meta::{self, ApplyState};
 use crate::payload;
 use crate::replica::ready::RoundOutput;
-use crate::replica::{copy_mark, Replica, ReplicaContext, Waiter};
+use crate::replica::{copy_mark, ReceivedRequest, Replica, ReplicaContext};
 use bytes::Bytes;
 use rangekv_proto::internal::admin_command::Split;
 use rangekv_proto::{
@@ -27,7 +27,7 @@ impl Replica {
     pub(super) fn propose_split(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         split: Split,
     ) {
         let d = self.expect_descriptor();

@@ -6,7 +6,7 @@
 
 use super::invalid;
 use crate::event::ClockReading;
-use crate::replica::{Replica, ReplicaContext, Waiter};
+use crate::replica::{ReceivedRequest, Replica, ReplicaContext};
 use bytes::Bytes;
 use rangekv_proto::internal::admin_command::TransferLeader;
 use rangekv_proto::{RangeDescriptor, ReplicaId, ReplicaRole, RequestError, StoreId};
@@ -15,7 +15,7 @@ impl Replica {
     pub(super) fn transfer_leader(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         transfer: TransferLeader,
     ) {
         let store = StoreId(transfer.store);

@@ -22,12 +22,12 @@ use std::sync::Arc;
 #[derive(Default)]
 pub struct MemEngine {
     // There is one writer and many short readers. Scans work on a copy-on-write copy outside the lock.
-    state: RwLock<State>,
+    state: RwLock<MemEngineState>,
     full: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
+struct MemEngineState {
     newest: CowMap,
     durable: CowMap,
     unflushed: Vec<WriteBatch>,
@@ -37,7 +37,7 @@ struct State {
     damage: Option<FileDamage>,
 }
 
-impl State {
+impl MemEngineState {
     /// Makes all batches durable.
     fn flush(&mut self) {
         if !self.unflushed.is_empty() {
@@ -106,10 +106,10 @@ impl MemEngine {
     /// Creates another engine with the records that are durable in this one.
     pub fn fork(&self) -> MemEngine {
         let (fork, durable) = (MemEngine::new(), self.state.read().durable.clone());
-        *fork.state.write() = State {
+        *fork.state.write() = MemEngineState {
             newest: durable.clone(),
             durable,
-            ..State::default()
+            ..MemEngineState::default()
         };
         fork
     }
@@ -207,7 +207,7 @@ impl StateEngine for MemEngine {
                 "no space for a snapshot",
             ));
         }
-        Ok(Box::<MemStager>::default())
+        Ok(Box::<MemSnapshotStager>::default())
     }
 
     fn install(
@@ -216,7 +216,7 @@ impl StateEngine for MemEngine {
         staged: Box<dyn StagedSnapshot>,
         puts: &WriteBatch,
     ) {
-        let staged: MemStager = super::downcast_staged(staged);
+        let staged: MemSnapshotStager = super::downcast_staged(staged);
         super::assert_installable(clear, staged.span(), puts);
         let mut state = self.state.write();
         for (start, end) in clear {
@@ -239,11 +239,11 @@ impl StateEngine for MemEngine {
 
 /// The records of a snapshot, both while they arrive and when they are complete.
 #[derive(Default)]
-struct MemStager {
+struct MemSnapshotStager {
     records: Vec<(Bytes, Bytes)>,
 }
 
-impl SnapshotStager for MemStager {
+impl SnapshotStager for MemSnapshotStager {
     fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         if let Some((last, _)) = self.records.last() {
             super::check_ascending(last, key)?;
@@ -258,14 +258,14 @@ impl SnapshotStager for MemStager {
     }
 }
 
-impl MemStager {
+impl MemSnapshotStager {
     /// First and last key.
     fn span(&self) -> Option<(&[u8], &[u8])> {
         Some((&self.records.first()?.0, &self.records.last()?.0))
     }
 }
 
-impl StagedSnapshot for MemStager {
+impl StagedSnapshot for MemSnapshotStager {
     fn records(&self) -> u64 {
         self.records.len() as u64
     }

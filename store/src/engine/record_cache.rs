@@ -46,14 +46,14 @@ const SPANS_MAX: usize = 16;
 
 /// Writes to the records of one stripe.
 #[derive(Clone, Copy, Default)]
-struct Stripe {
+struct CacheStripe {
     /// Writes under way.
     writing: u32,
     /// Writes that have begun.
     begun: u64,
 }
 
-impl Stripe {
+impl CacheStripe {
     /// Begins a write. Returns its number.
     fn begin(&mut self) -> u64 {
         self.writing += 1;
@@ -179,7 +179,7 @@ pub struct CachedEngine<E> {
     engine: Arc<E>,
     records: Records,
     cleared: ClearedSpans,
-    stripes: Box<[Mutex<Stripe>]>,
+    stripes: Box<[Mutex<CacheStripe>]>,
     hasher: FixedState,
 }
 
@@ -203,7 +203,7 @@ impl<E: StateEngine> CachedEngine<E> {
         }
     }
 
-    fn stripe(&self, key: &[u8]) -> &Mutex<Stripe> {
+    fn stripe(&self, key: &[u8]) -> &Mutex<CacheStripe> {
         // Not the bits that the cache itself uses.
         let hash = self.hasher.hash_one(key).rotate_left(32);
         &self.stripes[hash as usize % STRIPES]
@@ -274,7 +274,7 @@ impl<E: StateEngine> CachedEngine<E> {
     }
 
     /// Keeps a record that was read from the engine. `before` is its stripe from before that read.
-    fn keep_if_unwritten(&self, before: Stripe, key: &[u8], value: Option<&[u8]>) {
+    fn keep_if_unwritten(&self, before: CacheStripe, key: &[u8], value: Option<&[u8]>) {
         if before.writing == 0 && is_user_key(key) {
             let stripe = self.stripe(key).lock();
             if stripe.begun == before.begun {

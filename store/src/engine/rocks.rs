@@ -9,14 +9,14 @@
 
 mod compaction_throttle;
 mod damage;
+mod file_shrinker;
 mod install;
 mod metrics;
 mod open;
 mod reclaim;
-mod shrink;
 mod sorted_reads;
 mod span_cache;
-mod tables;
+mod sst_check;
 pub mod threads;
 mod tuning;
 mod view;
@@ -31,10 +31,10 @@ use crate::fatal;
 use crate::metrics::MetricFamily;
 use bytes::Bytes;
 use compaction_throttle::CompactionThrottle;
+use file_shrinker::FileShrinker;
 use rangekv_model::eval::{continue_if, View, Visitor};
 use reclaim::ReclaimableSpans;
 use rocksdb::{properties, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions, DB};
-use shrink::FileShrinker;
 use span_cache::SpanCache;
 use std::io;
 use std::ops::ControlFlow;
@@ -81,7 +81,7 @@ pub struct RocksEngine {
     old_versions: Arc<AtomicU64>,
     cleared: ReclaimableSpans,
     /// Held while options are chosen and set.
-    tuning: parking_lot::Mutex<tuning::Tuning>,
+    tuning: parking_lot::Mutex<tuning::RocksOptionTuner>,
     damaged: Arc<damage::DamagedFiles>,
     /// With its capacity, bytes.
     block_cache: (rocksdb::Cache, usize),

@@ -11,7 +11,7 @@ mod sim;
 
 pub use file::FileDisk;
 pub use pinned::{LostFile, PinnedFiles};
-pub use sim::{Crash, SimDisk, TornWrite};
+pub use sim::{PowerLossOutcome, SimDisk, TornWrite};
 
 use std::io::{self, Read, Seek};
 

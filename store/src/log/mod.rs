@@ -21,7 +21,7 @@ use std::io;
 
 /// The log of one group, as replay found it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct GroupLog {
+pub struct RecoveredGroupLog {
     /// Term, vote, commit. Default = never written.
     pub hard_state: HardState,
     /// Entries up to this index are compacted, or were replaced by a snapshot.
@@ -32,7 +32,7 @@ pub struct GroupLog {
     pub entries: Vec<Entry>,
 }
 
-impl GroupLog {
+impl RecoveredGroupLog {
     /// The index of the last entry, or of the truncation if there is none.
     pub fn last_index(&self) -> u64 {
         self.truncated_index + self.entries.len() as u64
@@ -49,7 +49,7 @@ impl GroupLog {
 
 /// The permanent record of a destroyed replica: it may not come back under the same id (ids-never-reused).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tombstone {
+pub struct ReplicaTombstone {
     /// Messages to this replica of the range, or to an older one, are stale.
     pub replica: ReplicaId,
     /// The range's `conf_version` when the replica was destroyed.
@@ -60,9 +60,9 @@ pub struct Tombstone {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RecoveredLog {
     /// Live groups.
-    pub groups: BTreeMap<RangeId, GroupLog>,
+    pub groups: BTreeMap<RangeId, RecoveredGroupLog>,
     /// Destroyed replicas by range.
-    pub tombstones: BTreeMap<RangeId, Tombstone>,
+    pub tombstones: BTreeMap<RangeId, ReplicaTombstone>,
 }
 
 /// A sync that any thread may carry out.
@@ -89,7 +89,7 @@ pub trait RaftLog: Send {
     /// Replaces the group's log by an empty one that begins after (`index`, `term`), and sets its hard state.
     fn reset(&mut self, group: RangeId, index: u64, term: u64, hard_state: &HardState);
     /// Removes the group and leaves a tombstone.
-    fn destroy(&mut self, group: RangeId, tombstone: Tombstone);
+    fn destroy(&mut self, group: RangeId, tombstone: ReplicaTombstone);
     /// Size of the staged operations, bytes.
     fn staged_bytes(&self) -> usize;
     /// Whether anything is staged.
@@ -114,7 +114,7 @@ pub trait RaftLog: Send {
     /// sync, even if it has nothing to log, and call this again later.
     fn free_space(&mut self, is_disk_full: bool) -> io::Result<bool>;
     /// Stages a copy of the group's whole live state at the tail.
-    fn rewrite(&mut self, group: RangeId, state: &GroupLog);
+    fn rewrite(&mut self, group: RangeId, state: &RecoveredGroupLog);
     /// Bytes of live entries of a group, approximately.
     fn group_bytes(&self, group: RangeId) -> u64;
     /// Bytes of truncated entries that are kept, for replicas that were away. The oldest go first. With 0, only live

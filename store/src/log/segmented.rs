@@ -26,18 +26,20 @@ mod replay;
 mod sync_mark;
 
 use super::disk::LogDisk;
-use super::{entry_bytes, GroupLog, RaftLog, ReadWork, RecoveredLog, SyncJob, Tombstone};
+use super::{
+    entry_bytes, RaftLog, ReadWork, RecoveredGroupLog, RecoveredLog, ReplicaTombstone, SyncJob,
+};
 use crate::pop_front_if;
 use codec::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
-use index::{GroupIndex, Segments};
+use index::{GroupLogIndex, Segments};
 use raft::eraftpb::{Entry, HardState};
 use rangekv_proto::RangeId;
-use replay::Replay;
+use replay::LogReplayState;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
-use sync_mark::SyncMark;
+use sync_mark::DurableLogMark;
 
 /// Capacity of the staging buffer that is kept between rounds, bytes.
 const STAGED_CAPACITY_MAX: usize = 1 << 20;
@@ -131,8 +133,8 @@ struct ObsoleteSegments {
 pub struct SegmentedLog<D> {
     disk: D,
     config: LogConfig,
-    groups: BTreeMap<RangeId, GroupIndex>,
-    tombstones: BTreeMap<RangeId, (Tombstone, u64)>,
+    groups: BTreeMap<RangeId, GroupLogIndex>,
+    tombstones: BTreeMap<RangeId, (ReplicaTombstone, u64)>,
     /// The segments on disk, and the one that the staged record will be in.
     segments: Segments,
     /// The segment that is written to; 0 = none yet.
@@ -167,7 +169,7 @@ fn entry_size(entry: &Entry) -> u32 {
 
 /// Reads the log from the disk as [`SegmentedLog::open`] does, but changes nothing.
 pub fn read(disk: &mut impl LogDisk) -> Result<RecoveredLog, LogError> {
-    Replay::all(disk)?.finish()
+    LogReplayState::all(disk)?.finish()
 }
 
 impl<D: LogDisk> SegmentedLog<D> {
@@ -177,7 +179,7 @@ impl<D: LogDisk> SegmentedLog<D> {
             config.segment_bytes > 0 && config.target_bytes > 0,
             "sizes are positive: {config:?}"
         );
-        let mut replay = Replay::all(&mut disk)?;
+        let mut replay = LogReplayState::all(&mut disk)?;
         let recovered = replay.finish()?;
         let active = replay
             .segments
@@ -274,12 +276,12 @@ impl<D: LogDisk> SegmentedLog<D> {
     }
 
     /// The group, created if there is none, and the segment of the staged record.
-    fn stage_group(&mut self, group: RangeId) -> (&mut GroupIndex, &mut Segments, u64) {
+    fn stage_group(&mut self, group: RangeId) -> (&mut GroupLogIndex, &mut Segments, u64) {
         let segment = self.stage();
         let index = self
             .groups
             .entry(group)
-            .or_insert_with(|| GroupIndex::new(segment));
+            .or_insert_with(|| GroupLogIndex::new(segment));
         (index, &mut self.segments, segment)
     }
 
@@ -338,7 +340,7 @@ impl<D: LogDisk> SegmentedLog<D> {
         }
         // synced-is-marked
         let oldest = self.segments.keys().next().copied().unwrap_or(1);
-        let mark = SyncMark {
+        let mark = DurableLogMark {
             sequence: self.synced,
             oldest_segment: self.dead_through().map_or(oldest, |dead| dead + 1),
         };
@@ -466,7 +468,7 @@ impl<D: LogDisk> SegmentedLog<D> {
     }
 
     fn live_bytes(&self) -> u64 {
-        self.groups.values().map(GroupIndex::bytes).sum()
+        self.groups.values().map(GroupLogIndex::bytes).sum()
     }
 }
 
@@ -559,7 +561,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
         index.places.reset(to);
     }
 
-    fn destroy(&mut self, group: RangeId, tombstone: Tombstone) {
+    fn destroy(&mut self, group: RangeId, tombstone: ReplicaTombstone) {
         let segment = self.stage();
         if let Some(mut index) = self.groups.remove(&group) {
             index.release_all(&mut self.segments);
@@ -660,7 +662,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
                 break;
             }
         }
-        let pins = |index: &GroupIndex| {
+        let pins = |index: &GroupLogIndex| {
             index
                 .oldest_segment()
                 .is_some_and(|oldest| oldest <= through)
@@ -688,7 +690,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
         Ok(is_due)
     }
 
-    fn rewrite(&mut self, group: RangeId, state: &GroupLog) {
+    fn rewrite(&mut self, group: RangeId, state: &RecoveredGroupLog) {
         let last = state
             .entries
             .last()
@@ -718,7 +720,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
     }
 
     fn group_bytes(&self, group: RangeId) -> u64 {
-        self.groups.get(&group).map_or(0, GroupIndex::bytes)
+        self.groups.get(&group).map_or(0, GroupLogIndex::bytes)
     }
 
     fn keep_truncated(&mut self, bytes_max: u64, pinned_bytes_max: u64) {

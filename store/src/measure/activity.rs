@@ -166,7 +166,7 @@ impl ActivityLog {
         }
     }
 
-    /// Notes some of a request's accesses to keys, or most often none. `seed` is that of its [evaluation](rangekv_model::eval::Context::seed).
+    /// Notes some of a request's accesses to keys, or most often none. `seed` is that of its [evaluation](rangekv_model::eval::EvalContext::seed).
     #[inline]
     pub fn observe(&self, model: &dyn Evaluator, seed: u64, served: ServedCommands<'_>) {
         let sizes = zip(served.commands, served.replies).map(|it| size(it.0, it.1));

@@ -9,7 +9,7 @@ use super::size::database_bounds;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::{Evaluator, View, Visitor, WriteVisitor};
-use rangekv_model::footprint::Footprint;
+use rangekv_model::footprint::KeyFootprint;
 use rangekv_model::statistics::StatisticsView;
 use rangekv_proto::{RangeDescriptor, PLACEMENT_RANGE};
 use std::cell::OnceCell;
@@ -39,14 +39,14 @@ const PART_AT_DATABASE: usize = 8;
 #[derive(Debug, Default)]
 pub struct RequestSamples {
     first_keys: Mutex<VecDeque<Bytes>>,
-    footprints: Mutex<VecDeque<Footprint>>,
+    footprints: Mutex<VecDeque<KeyFootprint>>,
     /// `first_keys` has [`KEPT`] samples.
     is_full: AtomicBool,
 }
 
 /// A key at which to split a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct LoadSplitKey {
     /// The first key of the right half.
     pub key: Bytes,
     /// How many of a hundred requests on several keys would have keys on both sides.
@@ -73,7 +73,7 @@ impl RequestSamples {
     }
 
     /// Keeps the footprint of a request on several keys in place of the oldest.
-    pub fn add_footprint(&self, footprint: Footprint) {
+    pub fn add_footprint(&self, footprint: KeyFootprint) {
         keep(&mut self.footprints.lock(), footprint);
     }
 
@@ -87,7 +87,11 @@ impl RequestSamples {
     /// A boundary of one of the `models` strictly inside `range`, with at least a quarter of the samples on either side.
     /// Of those that divide the fewest requests, it is the nearest to the middle. The bounds of databases come first, and need fewer
     /// samples. `None` if there is none.
-    pub fn best_cut(&self, range: &RangeDescriptor, models: &[&dyn Evaluator]) -> Option<Cut> {
+    pub fn best_cut(
+        &self,
+        range: &RangeDescriptor,
+        models: &[&dyn Evaluator],
+    ) -> Option<LoadSplitKey> {
         let mut keys: Vec<Bytes> = self.first_keys.lock().iter().cloned().collect();
         keys.retain(|key| range.contains(key));
         if range.id == PLACEMENT_RANGE || keys.len() < KEPT_MIN {
@@ -109,7 +113,7 @@ impl RequestSamples {
         let bound = bounds.filter_map(|it| judge(it, PART_AT_DATABASE)).min();
         let is_database_bound = bound.is_some();
         let (divided, _, key) = bound.or_else(|| cuts.filter_map(|it| judge(it, PART)).min())?;
-        Some(Cut {
+        Some(LoadSplitKey {
             key,
             is_database_bound,
             divided_percent: (divided * 100).div_ceil(footprints.len().max(1)) as u64,
@@ -186,13 +190,13 @@ impl View for FirstKeyView<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rangekv_model::eval::{Context, Txn};
+    use rangekv_model::eval::{EvalContext, Txn};
     use rangekv_proto::{Epoch, RangeId};
 
     /// Splits only at keys of two letters, so that keys with the same two letters stay together.
     struct Pairs;
     impl Evaluator for Pairs {
-        fn evaluate(&self, _: &Context<'_>, _: &Bytes, _: &mut Txn<'_>) -> Bytes {
+        fn evaluate(&self, _: &EvalContext<'_>, _: &Bytes, _: &mut Txn<'_>) -> Bytes {
             Bytes::new()
         }
         fn split_key(&self, start: &[u8], _: &[u8], near: &[u8]) -> Option<Bytes> {
@@ -209,7 +213,7 @@ mod tests {
     fn cut_beside(keys: &[(&'static str, usize)], pairs: &[[&str; 2]]) -> Option<(String, u64)> {
         let samples = RequestSamples::default();
         for pair in pairs {
-            let mut footprint = Footprint::default();
+            let mut footprint = KeyFootprint::default();
             pair.iter().for_each(|key| footprint.add(key.as_bytes()));
             samples.add_footprint(footprint);
         }

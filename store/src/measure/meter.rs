@@ -5,10 +5,10 @@
 //! one step, so nothing more is counted for it.
 
 use crate::measure::load::RequestSamples;
-use crate::shared::RangeCell;
+use crate::shared::SharedRangeState;
 use bytes::Bytes;
 use rangekv_model::eval::Evaluator;
-use rangekv_model::footprint::Footprint;
+use rangekv_model::footprint::KeyFootprint;
 use rangekv_proto::internal::TransactionLoad;
 use rangekv_proto::{RangeDescriptor, RequestStreamTag};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -24,7 +24,7 @@ const MESSAGE_STEPS: u64 = 2;
 
 /// Counters of the requests on several keys that a range has evaluated on this store.
 #[derive(Debug, Default)]
-pub struct TransactionCounters {
+pub struct MultiKeyCounters {
     reads: RequestTally,
     writes: RequestTally,
     /// Counts the prepared participants, and the steps of all messages.
@@ -42,12 +42,12 @@ struct RequestTally {
     steps: AtomicU64,
 }
 
-impl TransactionCounters {
+impl MultiKeyCounters {
     /// Counts a command of this range alone, if it has used several keys. Some of these become `samples`.
     #[inline]
     pub fn command(
         &self,
-        footprint: Footprint,
+        footprint: KeyFootprint,
         steps: u64,
         writes: bool,
         samples: &RequestSamples,
@@ -110,7 +110,7 @@ pub struct LoadMeter {
 
 impl LoadMeter {
     /// Reads the counters of `cell`, if that is due. `now_ms` is monotonic.
-    pub fn read(&mut self, now_ms: u64, cell: &RangeCell) {
+    pub fn read(&mut self, now_ms: u64, cell: &SharedRangeState) {
         if self.version != cell.version() {
             (self.version, self.last) = (cell.version(), None);
         }
@@ -161,7 +161,7 @@ impl LoadMeter {
     /// work, percent, that would then be for transactions across ranges.
     pub fn load_key(
         &self,
-        cell: &RangeCell,
+        cell: &SharedRangeState,
         range: &RangeDescriptor,
         models: &[&dyn Evaluator],
     ) -> Option<(Bytes, u64)> {
@@ -191,7 +191,7 @@ mod tests {
 
     /// The rates after two seconds of so many SETs, and of so many scripts of 30 steps on the keys `of_job`.
     fn measure(sets: u64, jobs: u64, of_job: fn(u64) -> [String; 2]) -> (LoadMeter, u64) {
-        let (cell, mut meter) = (RangeCell::default(), LoadMeter::default());
+        let (cell, mut meter) = (SharedRangeState::default(), LoadMeter::default());
         meter.read(5_000, &cell);
         cell.writes.fetch_add(sets + jobs, Relaxed);
         for n in 0..128 {
@@ -200,7 +200,7 @@ mod tests {
                 .add(record_key(Database::new(0), key.as_bytes()));
         }
         for n in 0..jobs {
-            let mut footprint = Footprint::default();
+            let mut footprint = KeyFootprint::default();
             for key in of_job(n) {
                 footprint.add(&record_key(Database::new(0), key.as_bytes()));
             }
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn only_a_write_behind_another_is_pipelined() {
-        let counters = TransactionCounters::default();
+        let counters = MultiKeyCounters::default();
         let tag = |is_first| RequestStreamTag::new(std::num::NonZeroU64::MIN, is_first);
         for request_stream in [RequestStreamTag::NONE, tag(true), tag(false)] {
             counters.in_request_stream(request_stream, true);

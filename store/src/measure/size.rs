@@ -90,13 +90,13 @@ mod tests {
     use super::*;
     use crate::engine::mem::MemEngine;
     use crate::engine::WriteBatch;
-    use rangekv_model::eval::{Context, Txn};
+    use rangekv_model::eval::{EvalContext, Txn};
     use rangekv_proto::{Epoch, RangeId};
 
     /// Has a boundary at every key that the range contains.
     struct Anywhere;
     impl Evaluator for Anywhere {
-        fn evaluate(&self, _: &Context<'_>, _: &Bytes, _: &mut Txn<'_>) -> Bytes {
+        fn evaluate(&self, _: &EvalContext<'_>, _: &Bytes, _: &mut Txn<'_>) -> Bytes {
             Bytes::new()
         }
         fn split_key(&self, start: &[u8], _: &[u8], near: &[u8]) -> Option<Bytes> {

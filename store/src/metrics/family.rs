@@ -1,7 +1,7 @@
 //! A metric with its name, unit, help text and series: what an exporter needs to know. The store and `frontend`
 //! describe all their metrics by these types.
 
-use super::{Counter, Counters, Gauge, Histogram, Label};
+use super::{Counter, Gauge, Histogram, Label, LabeledCounters};
 use std::borrow::Cow;
 
 /// Nanoseconds in a second.
@@ -20,7 +20,7 @@ pub struct MetricFamily {
     /// The unit of its numbers.
     pub unit: MetricUnit,
     /// If there can be more than one, each has labels.
-    pub samples: Vec<Sample>,
+    pub samples: Vec<MetricSample>,
 }
 
 /// The type of a metric.
@@ -47,7 +47,7 @@ pub enum MetricUnit {
 
 /// One series of a metric.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Sample {
+pub struct MetricSample {
     /// Label names and values.
     pub labels: Vec<(&'static str, Cow<'static, str>)>,
     /// The current value.
@@ -124,7 +124,7 @@ impl MetricFamily {
         value: SampleValue,
     ) {
         let labels = labels.into();
-        self.samples.push(Sample { labels, value });
+        self.samples.push(MetricSample { labels, value });
     }
 
     /// A counter of things.
@@ -171,7 +171,7 @@ impl Gauge {
     }
 }
 
-impl<L: Label> Counters<L> {
+impl<L: Label> LabeledCounters<L> {
     /// The counters as a metric of things, with a series for each value of `label`.
     pub(super) fn family(
         &self,

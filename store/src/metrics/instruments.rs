@@ -57,18 +57,18 @@ pub trait Label: Copy + 'static {
 
 /// One counter per value of a label.
 #[derive(Debug)]
-pub struct Counters<L>(Vec<Counter>, PhantomData<L>);
+pub struct LabeledCounters<L>(Vec<Counter>, PhantomData<L>);
 
-impl<L: Label> Default for Counters<L> {
+impl<L: Label> Default for LabeledCounters<L> {
     fn default() -> Self {
-        Counters(
+        LabeledCounters(
             L::ALL.iter().map(|_| Counter::default()).collect(),
             PhantomData,
         )
     }
 }
 
-impl<L: Label> Counters<L> {
+impl<L: Label> LabeledCounters<L> {
     /// The counter of `label`.
     pub fn of(&self, label: L) -> &Counter {
         &self.0[label.index()]
@@ -145,7 +145,7 @@ impl Histogram {
     }
 
     /// Reads the current counts.
-    pub fn read(&self) -> Distribution {
+    pub fn read(&self) -> HistogramSnapshot {
         let mut count = 0;
         let mut at_most = Vec::with_capacity(self.bounds.len());
         for (bound, bucket) in self.bounds.iter().zip(&self.buckets) {
@@ -153,7 +153,7 @@ impl Histogram {
             at_most.push((*bound, count));
         }
         count += self.buckets[self.bounds.len()].load(Ordering::Relaxed);
-        Distribution {
+        HistogramSnapshot {
             at_most,
             sum: self.sum.load(Ordering::Relaxed),
             count,
@@ -163,7 +163,7 @@ impl Histogram {
 
 /// A histogram, read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Distribution {
+pub struct HistogramSnapshot {
     /// Upper bounds, each with the number of values that do not exceed it. Both ascend.
     pub at_most: Vec<(u64, u64)>,
     /// Sum of all values.
@@ -184,7 +184,7 @@ mod tests {
         }
         assert_eq!(
             histogram.read(),
-            Distribution {
+            HistogramSnapshot {
                 at_most: vec![(10, 2), (100, 4)],
                 sum: 5_222,
                 count: 6,

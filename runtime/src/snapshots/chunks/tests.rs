@@ -19,7 +19,7 @@ fn encode(records: &Records) -> Vec<SnapshotChunk> {
     ChunkEncoder::new(&scan(records)).collect()
 }
 
-fn decode(chunks: &[SnapshotChunk]) -> Result<Option<Records>, ChunkError> {
+fn decode(chunks: &[SnapshotChunk]) -> Result<Option<Records>, SnapshotChunkError> {
     let (mut decoder, mut all) = (ChunkDecoder::default(), Records::new());
     for chunk in chunks {
         let records = decoder.records(chunk)?;
@@ -49,7 +49,7 @@ proptest! {
         let byte = at.index(bytes.len());
         bytes[byte] ^= 1u8 << bit;
         chunks[n].records = bytes.into();
-        prop_assert_eq!(decode(&chunks), Err(ChunkError::Checksum(n as u64)));
+        prop_assert_eq!(decode(&chunks), Err(SnapshotChunkError::Checksum(n as u64)));
     }
 }
 
@@ -83,18 +83,21 @@ fn lost_doubled_exchanged_and_trailing_chunks_are_noticed() {
     );
     let mut lost = whole.clone();
     lost.remove(1);
-    assert!(matches!(decode(&lost), Err(ChunkError::Total { .. })));
+    assert!(matches!(
+        decode(&lost),
+        Err(SnapshotChunkError::Total { .. })
+    ));
     let mut doubled = whole.clone();
     doubled.insert(1, whole[1].clone());
-    assert_eq!(decode(&doubled), Err(ChunkError::Order(2)));
+    assert_eq!(decode(&doubled), Err(SnapshotChunkError::Order(2)));
     let mut exchanged = whole.clone();
     exchanged.swap(0, 1);
-    assert_eq!(decode(&exchanged), Err(ChunkError::Order(1)));
+    assert_eq!(decode(&exchanged), Err(SnapshotChunkError::Order(1)));
     let mut trailing = whole.clone();
     trailing.push(whole[0].clone());
     assert_eq!(
         decode(&trailing),
-        Err(ChunkError::AfterLast(whole.len() as u64))
+        Err(SnapshotChunkError::AfterLast(whole.len() as u64))
     );
 }
 
@@ -109,6 +112,6 @@ fn lengths_beyond_the_chunk_are_noticed() {
     };
     assert_eq!(
         ChunkDecoder::default().records(&chunk),
-        Err(ChunkError::Records(0))
+        Err(SnapshotChunkError::Records(0))
     );
 }

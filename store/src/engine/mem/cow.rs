@@ -11,11 +11,11 @@ const CHUNK_RECORDS_MAX: usize = 64;
 
 #[derive(Clone, Default)]
 pub(super) struct CowMap {
-    chunks: Arc<Vec<Arc<Chunk>>>,
+    chunks: Arc<Vec<Arc<CowMapChunk>>>,
 }
 
 #[derive(Clone, Default)]
-struct Chunk {
+struct CowMapChunk {
     records: Vec<(Bytes, Bytes)>,
     /// Bytes of keys and values.
     bytes: u64,
@@ -25,10 +25,10 @@ fn record_bytes((key, value): &(Bytes, Bytes)) -> u64 {
     (key.len() + value.len()) as u64
 }
 
-impl Chunk {
-    fn of(records: Vec<(Bytes, Bytes)>) -> Arc<Chunk> {
+impl CowMapChunk {
+    fn of(records: Vec<(Bytes, Bytes)>) -> Arc<CowMapChunk> {
         let bytes = records.iter().map(record_bytes).sum();
-        Arc::new(Chunk { records, bytes })
+        Arc::new(CowMapChunk { records, bytes })
     }
 
     fn first(&self) -> &[u8] {
@@ -76,7 +76,7 @@ impl CowMap {
         let at = self.chunk_of(&key);
         let chunks = Arc::make_mut(&mut self.chunks);
         let Some(chunk) = chunks.get_mut(at) else {
-            chunks.push(Chunk::of(vec![(key, value)]));
+            chunks.push(CowMapChunk::of(vec![(key, value)]));
             return;
         };
         let chunk = Arc::make_mut(chunk);
@@ -89,7 +89,7 @@ impl CowMap {
                 chunk.bytes += (key.len() + value.len()) as u64;
                 chunk.records.insert(i, (key, value));
                 if chunk.records.len() > CHUNK_RECORDS_MAX {
-                    let right = Chunk::of(chunk.records.split_off(CHUNK_RECORDS_MAX / 2));
+                    let right = CowMapChunk::of(chunk.records.split_off(CHUNK_RECORDS_MAX / 2));
                     chunk.bytes -= right.bytes;
                     chunks.insert(at + 1, right);
                 }
@@ -116,7 +116,7 @@ impl CowMap {
         if touched.is_empty() {
             return;
         }
-        let rest: Vec<Arc<Chunk>> = self.chunks[touched.clone()]
+        let rest: Vec<Arc<CowMapChunk>> = self.chunks[touched.clone()]
             .iter()
             .filter_map(|chunk| {
                 let inside = |key: &[u8]| key >= start && (end.is_empty() || key < end);
@@ -126,7 +126,7 @@ impl CowMap {
                     .filter(|(key, _)| !inside(key))
                     .cloned()
                     .collect();
-                (!kept.is_empty()).then(|| Chunk::of(kept))
+                (!kept.is_empty()).then(|| CowMapChunk::of(kept))
             })
             .collect();
         Arc::make_mut(&mut self.chunks).splice(touched, rest);

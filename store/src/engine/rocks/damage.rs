@@ -39,10 +39,10 @@ type DamagedSpan = (Bytes, Bytes);
 
 /// The files that are known to be damaged. Held for a moment.
 #[derive(Default)]
-pub(super) struct DamagedFiles(Mutex<State>);
+pub(super) struct DamagedFiles(Mutex<DamagedFilesState>);
 
 #[derive(Default)]
-struct State {
+struct DamagedFilesState {
     /// `None` = no file is known to be damaged.
     damage: Option<FileDamage>,
     /// As RocksDB names them, such as `/000012.sst`, or [`BLOBS`].
@@ -202,7 +202,7 @@ impl RocksEngine {
     /// Removes the damaged files if no replica needs them any more. Otherwise it finds out which replicas do. Blocks.
     pub(super) fn mend(&self) {
         let (files, (replaced, sequence)) = match &*self.damaged.0.lock() {
-            State {
+            DamagedFilesState {
                 damage: Some(damage),
                 files,
                 replaced,
@@ -239,7 +239,7 @@ impl RocksEngine {
             }
             (Ok(_), Some(_)) => {
                 tracing::info!(?files, "no file is damaged any more");
-                *state = State::default();
+                *state = DamagedFilesState::default();
                 if let Err(error) = fs::remove_file(self.db.path().join(NOTE)) {
                     tracing::warn!(%error, "the note of damaged files stays");
                 }
@@ -554,7 +554,7 @@ mod tests {
         }
         engine.write(&batch);
         engine.compact_range(b"", b"");
-        let paths = super::super::shrink::files_by_age(engine.db.path(), &["blob"]).unwrap();
+        let paths = super::super::file_shrinker::files_by_age(engine.db.path(), &["blob"]).unwrap();
         let file = OpenOptions::new().write(true).open(&paths[0]).unwrap();
         file.write_all_at(&[7; 64], 1000).expect("the file");
         engine

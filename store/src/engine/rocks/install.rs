@@ -72,7 +72,7 @@ fn create_table(path: &Path) -> Result<SstFileWriter<'static>, rocksdb::Error> {
     Ok(writer)
 }
 
-pub(super) struct RocksStager {
+pub(super) struct RocksSnapshotStager {
     dir: PathBuf,
     id: u64,
     files: TempFiles,
@@ -82,7 +82,7 @@ pub(super) struct RocksStager {
     records: u64,
 }
 
-impl SnapshotStager for RocksStager {
+impl SnapshotStager for RocksSnapshotStager {
     fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         if self.first.is_some() {
             check_ascending(&self.last, key)?;
@@ -118,7 +118,7 @@ impl SnapshotStager for RocksStager {
     }
 }
 
-impl RocksStager {
+impl RocksSnapshotStager {
     /// Completes and syncs the current file.
     fn finish_file(&mut self) -> io::Result<()> {
         match self.current.take() {
@@ -146,8 +146,8 @@ impl RocksEngine {
         self.next_staged.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(super) fn new_stager(&self) -> RocksStager {
-        RocksStager {
+    pub(super) fn new_stager(&self) -> RocksSnapshotStager {
+        RocksSnapshotStager {
             dir: self.staging.clone(),
             id: self.next_staged(),
             files: TempFiles::default(),

@@ -250,7 +250,7 @@ pub fn read_local_records(dir: &Path) -> Result<MemEngine, OpenError> {
     let db = options(&RocksConfig::default(), &block_cache(1 << 20))
         .and_then(|options| DB::open_for_read_only(&options, &data, false))
         .map_err(|error| OpenError::rocks(dir, &error))?;
-    super::tables::check_sizes(dir, &db)?;
+    super::sst_check::check_sizes(dir, &db)?;
     let read = || {
         let bounds = (&[0][..], meta::DERIVED.0);
         let mut iterator = super::view::seek(&db, ReadOptions::default(), bounds, false);

@@ -23,7 +23,7 @@ const FILE_GARBAGE_BYTES: u64 = 128 << 10;
 const LAST_LEVEL: i32 = 6;
 
 #[derive(Default)]
-pub(super) struct Tuning {
+pub(super) struct RocksOptionTuner {
     seconds: u64,
     /// The options as they were last set.
     options: Vec<(&'static str, String)>,
@@ -99,7 +99,7 @@ impl RocksEngine {
         tuning.seconds += 1;
     }
 
-    pub(super) fn tune(&self, tuning: &mut Tuning) -> io::Result<()> {
+    pub(super) fn tune(&self, tuning: &mut RocksOptionTuner) -> io::Result<()> {
         let plan = |usage: FileUsage| Ok((usage, usage.collection(|| self.blob_sizes())?));
         let (usage, collection) = self.usage().and_then(plan).unwrap_or_else(|error| {
             // With the last options, a collection might never end.
@@ -166,7 +166,7 @@ impl RocksEngine {
 
     /// The sizes of the blob files, the oldest first.
     fn blob_sizes(&self) -> io::Result<Vec<u64>> {
-        let paths = super::shrink::files_by_age(self.db.path(), &["blob"])?;
+        let paths = super::file_shrinker::files_by_age(self.db.path(), &["blob"])?;
         // RocksDB may just have removed one.
         Ok(Vec::from_iter(
             paths.iter().flat_map(fs::metadata).map(|it| it.len()),

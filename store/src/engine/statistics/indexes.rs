@@ -7,11 +7,11 @@
 //!
 //! An entry may be stale. So whoever finds one looks at the records, and removes it if it is.
 
-use super::table::{self, Bucket, END};
+use super::prefix_stats::{self, PrefixStats, END};
 use super::{summaries, summary_at, StatisticsEngine};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
-use rangekv_model::statistics::{ElementExtent, RecordModel};
+use rangekv_model::statistics::{ElementExtent, RecordSummarizer};
 use std::collections::BTreeMap;
 
 const GARBAGE: [u8; 2] = [0, 0xfd];
@@ -29,7 +29,7 @@ pub(super) fn expiry_key(id: u64, due_ms: u64, key: &[u8]) -> Bytes {
 /// Visits the times and keys of a bucket's entries, the earliest first, while `visit` says yes.
 pub(super) fn scan_expiries(
     view: &dyn View,
-    (id, bucket): (u64, &Bucket),
+    (id, bucket): (u64, &PrefixStats),
     mut visit: impl FnMut(u64, &[u8]) -> bool,
 ) {
     let start = expiry_key(id, bucket.due_ms, b"");
@@ -43,18 +43,18 @@ pub(super) fn scan_expiries(
 
 /// Finds dead element records among records that come in key order.
 #[derive(Default)]
-pub(super) struct GarbageDetector {
+pub(super) struct DeadElementFinder {
     /// The last metadata record that has element records.
     key: Vec<u8>,
     /// `None` = it is reported already.
     extent: Option<ElementExtent>,
 }
 
-impl GarbageDetector {
+impl DeadElementFinder {
     /// Takes in a record. Returns its owner, once, if no metadata record before it keeps it alive.
     pub fn suspect<'k>(
         &mut self,
-        model: &dyn RecordModel,
+        model: &dyn RecordSummarizer,
         key: &'k [u8],
         extent: ElementExtent,
     ) -> Option<&'k [u8]> {
@@ -75,7 +75,7 @@ impl GarbageDetector {
 }
 
 /// A page of an index.
-pub struct IndexPage {
+pub struct GcIndexPage {
     /// The keys of metadata records, in order.
     pub keys: Vec<Bytes>,
     /// Where the next page begins; `None` = this is the last one.
@@ -96,17 +96,17 @@ impl StatisticsEngine {
         now_ms: u64,
         reads_max: usize,
         wants: &dyn Fn(&[u8]) -> bool,
-    ) -> Result<IndexPage, String> {
+    ) -> Result<GcIndexPage, String> {
         self.state.lock().indexed = Some(BTreeMap::new());
         let snapshot = self.counted_snapshot();
         let (mut entries, mut earliest, mut next) = (Vec::new(), Vec::new(), None);
-        let first = table::bucket_of(start).unwrap_or(0);
+        let first = prefix_stats::bucket_of(start).unwrap_or(0);
         for (id, bucket) in snapshot.table.range(first..END) {
-            if bucket.due_ms > now_ms || !table::with_prefix(id, wants) {
+            if bucket.due_ms > now_ms || !prefix_stats::with_prefix(id, wants) {
                 continue;
             }
             if entries.len().max(earliest.len()) >= reads_max {
-                next = Some(table::prefix(id));
+                next = Some(prefix_stats::prefix(id));
                 break;
             }
             let (mut first_ms, before) = (u64::MAX, entries.len());
@@ -141,7 +141,7 @@ impl StatisticsEngine {
         stale.retain(is_stale);
         // Stale entries must not use up a bucket's turn.
         if let Some((_, id, _)) = stale.last().filter(|_| is_full) {
-            next = Some(table::prefix(*id));
+            next = Some(prefix_stats::prefix(*id));
         }
         self.change(|change| {
             for (key, id, due_ms) in stale.into_iter().filter(is_stale) {
@@ -154,7 +154,7 @@ impl StatisticsEngine {
         });
         let oldest_ms = current.iter().map(|it| it.2).min();
         let keys = current.into_iter().map(|it| it.0).collect();
-        Ok(IndexPage {
+        Ok(GcIndexPage {
             keys,
             next,
             oldest_ms,
@@ -162,7 +162,7 @@ impl StatisticsEngine {
     }
 
     /// Metadata records from `start` on with dead element records, among the next `reads_max` that may have some. Blocks.
-    pub fn garbage(&self, start: &[u8], reads_max: usize) -> IndexPage {
+    pub fn garbage(&self, start: &[u8], reads_max: usize) -> GcIndexPage {
         let (view, mut entries) = (self.engine.snapshot(), Vec::new());
         view.scan(&garbage_key(start), &EXPIRIES, &mut |entry, stamp| {
             entries
@@ -185,7 +185,7 @@ impl StatisticsEngine {
             }
         });
         let keys = found.into_iter().map(|[owner, _]| owner).collect();
-        IndexPage {
+        GcIndexPage {
             keys,
             next,
             oldest_ms: None,

@@ -7,7 +7,7 @@
 //! Record 0 is a checkpoint with all buckets. Each later one has those that a batch has changed. A new checkpoint begins a new generation,
 //! whose records overwrite the old ones. Values are varints.
 
-use super::table::{Bucket, BucketTable, END};
+use super::prefix_stats::{PrefixStats, PrefixStatsTable, END};
 use crate::codec::{get_varint, put_varint, CorruptBytes};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
@@ -26,7 +26,7 @@ const HAS_SUMMARIES: u64 = 4;
 
 /// The end of the journal. The default has no records.
 #[derive(Default)]
-pub(super) struct Journal {
+pub(super) struct StatisticsJournal {
     generation: u64,
     next: u32,
     /// Until the next checkpoint.
@@ -38,11 +38,14 @@ pub fn key(number: u32) -> Vec<u8> {
     [&[0, 0xfc][..], &number.to_be_bytes(), &[0]].concat()
 }
 
-impl Journal {
+impl StatisticsJournal {
     /// Fails if the records are damaged.
-    pub fn read(view: &dyn View) -> Result<(Journal, BucketTable), String> {
-        let (mut journal, mut table, mut goes_on) =
-            (Journal::default(), BucketTable::default(), Ok(true));
+    pub fn read(view: &dyn View) -> Result<(StatisticsJournal, PrefixStatsTable), String> {
+        let (mut journal, mut table, mut goes_on) = (
+            StatisticsJournal::default(),
+            PrefixStatsTable::default(),
+            Ok(true),
+        );
         view.try_scan(&key(0), &key(u32::MAX), &mut |_, record| {
             goes_on = journal.replay(Bytes::copy_from_slice(record), &mut table);
             continue_if(goes_on == Ok(true))
@@ -53,7 +56,11 @@ impl Journal {
     }
 
     /// Returns false for a record of an earlier generation.
-    fn replay(&mut self, mut record: Bytes, table: &mut BucketTable) -> Result<bool, CorruptBytes> {
+    fn replay(
+        &mut self,
+        mut record: Bytes,
+        table: &mut PrefixStatsTable,
+    ) -> Result<bool, CorruptBytes> {
         let generation = get_varint(&mut record)?;
         if generation < self.generation {
             return Ok(false);
@@ -68,7 +75,7 @@ impl Journal {
                 continue;
             }
             let bucket = table.entry(id);
-            *bucket = Bucket::new(kind & EXACT != 0);
+            *bucket = PrefixStats::new(kind & EXACT != 0);
             bucket.has_summaries = kind & HAS_SUMMARIES != 0;
             bucket.due_ms = get_varint(&mut record)?.wrapping_sub(1);
             for count in bucket.counts.fields() {
@@ -90,7 +97,7 @@ impl Journal {
     }
 
     /// The key and the value of the next record, after the buckets `changed` have changed.
-    pub fn append(&mut self, table: &BucketTable, changed: &[u64]) -> (Vec<u8>, Vec<u8>) {
+    pub fn append(&mut self, table: &PrefixStatsTable, changed: &[u64]) -> (Vec<u8>, Vec<u8>) {
         let is_checkpoint = self.bytes_left == 0;
         if is_checkpoint {
             (self.generation, self.next) = (self.generation + 1, 0);
@@ -114,7 +121,7 @@ impl Journal {
     }
 }
 
-fn encode(out: &mut Vec<u8>, id: u64, bucket: Option<&Bucket>) {
+fn encode(out: &mut Vec<u8>, id: u64, bucket: Option<&PrefixStats>) {
     put_varint(out, id.swap_bytes());
     let Some(bucket) = bucket else {
         return put_varint(out, EMPTY);

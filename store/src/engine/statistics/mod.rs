@@ -10,34 +10,34 @@
 //! - writes-read-no-file: a write needs the record that it replaces. If that is not in memory, the key is *deferred*, and another thread
 //!   reads it from a snapshot.
 
-mod change;
 mod indexes;
 mod journal;
+mod prefix_stats;
 mod recount;
 mod snapshot;
 mod staging;
 mod summaries;
-mod table;
+mod update;
 
-pub use indexes::IndexPage;
+pub use indexes::GcIndexPage;
 pub use journal::key as journal_key;
-pub use summaries::RecentWrites;
+pub use summaries::SummaryCache;
 
 use super::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::meta;
 use crate::metrics::MetricFamily;
 use bytes::Bytes;
-use journal::Journal;
+use journal::StatisticsJournal;
 use parking_lot::Mutex;
+use prefix_stats::{CountAccuracy, PrefixStatsTable, END};
 use rangekv_model::eval::{View, Visitor};
-use rangekv_model::statistics::{RecordCounts, RecordModel, RecordSummary, StatisticsView};
-use recount::Recount;
-use snapshot::CountedSnapshot;
+use rangekv_model::statistics::{RecordCounts, RecordSummarizer, RecordSummary, StatisticsView};
+use recount::PrefixRecount;
+use snapshot::SnapshotWithStats;
 use staging::CountingStager;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
-use table::{Accuracy, BucketTable, END};
 
 /// So many bytes may be in memtables, where the engine's estimate of its size misses them.
 const UNFLUSHED_BYTES: u64 = 64 << 20;
@@ -45,11 +45,11 @@ const UNFLUSHED_BYTES: u64 = 64 << 20;
 /// A state engine that counts its records, and indexes those that expire or may be garbage.
 pub struct StatisticsEngine {
     engine: Arc<dyn StateEngine>,
-    model: &'static dyn RecordModel,
+    model: &'static dyn RecordSummarizer,
     /// Held for a whole write.
-    state: Mutex<State>,
+    state: Mutex<StatisticsState>,
     /// The recount that runs, and the bucket of the last one. Taken before `state`.
-    recount: Mutex<(Option<Recount>, u64)>,
+    recount: Mutex<(Option<PrefixRecount>, u64)>,
     /// Bytes in files for each byte of records, at most 1, with the engine's generation in which that was measured.
     compression: Mutex<Option<(u64, f64)>>,
     /// [`Self::estimated_buckets`] before the last step of the recount. Metrics wait for no write.
@@ -57,10 +57,10 @@ pub struct StatisticsEngine {
 }
 
 #[derive(Default)]
-struct State {
-    table: Arc<BucketTable>,
-    journal: Journal,
-    recent: RecentWrites,
+struct StatisticsState {
+    table: Arc<PrefixStatsTable>,
+    journal: StatisticsJournal,
+    recent: SummaryCache,
     /// The deferred keys, the oldest first, and their memory.
     deferred: VecDeque<Bytes>,
     deferred_bytes: usize,
@@ -70,7 +70,7 @@ struct State {
     indexed: Option<BTreeMap<u64, u64>>,
 }
 
-fn summary_at(model: &dyn RecordModel, view: &dyn View, key: &[u8]) -> RecordSummary {
+fn summary_at(model: &dyn RecordSummarizer, view: &dyn View, key: &[u8]) -> RecordSummary {
     let mut summary = RecordSummary::default();
     view.peek(key, &mut |record| summary = model.summarize(key, record));
     summary
@@ -79,8 +79,11 @@ fn summary_at(model: &dyn RecordModel, view: &dyn View, key: &[u8]) -> RecordSum
 impl StatisticsEngine {
     /// Reads the statistics of `engine`. All writes to it must go through the result. If they are damaged,
     /// everything is [counted anew](Self::recount).
-    pub fn open(engine: Arc<dyn StateEngine>, model: &'static dyn RecordModel) -> StatisticsEngine {
-        let read = Journal::read(&*engine.snapshot());
+    pub fn open(
+        engine: Arc<dyn StateEngine>,
+        model: &'static dyn RecordSummarizer,
+    ) -> StatisticsEngine {
+        let read = StatisticsJournal::read(&*engine.snapshot());
         let it = StatisticsEngine {
             engine,
             model,
@@ -108,7 +111,7 @@ impl StatisticsEngine {
     }
 
     /// Adds a cache for keys that are written again and again.
-    pub fn with_cache(self, recent: RecentWrites) -> StatisticsEngine {
+    pub fn with_cache(self, recent: SummaryCache) -> StatisticsEngine {
         self.state.lock().recent = recent;
         self
     }
@@ -116,7 +119,7 @@ impl StatisticsEngine {
     /// Removes all derived records.
     fn forget(&self) {
         self.change(|change| {
-            *change.table() = BucketTable::default();
+            *change.table() = PrefixStatsTable::default();
             change.state.journal.restart();
             change
                 .batch
@@ -124,9 +127,9 @@ impl StatisticsEngine {
         });
     }
 
-    fn counted_snapshot(&self) -> CountedSnapshot {
+    fn counted_snapshot(&self) -> SnapshotWithStats {
         let state = self.state.lock();
-        CountedSnapshot {
+        SnapshotWithStats {
             records: self.engine.snapshot(),
             table: state.table.clone(),
             model: self.model,
@@ -138,7 +141,7 @@ impl StatisticsEngine {
         let table = self.state.lock().table.clone();
         let estimated = table
             .range(0..END)
-            .filter(|it| it.1.accuracy != Accuracy::Exact);
+            .filter(|it| it.1.accuracy != CountAccuracy::Exact);
         estimated.count() + usize::from(table.listed_until < END)
     }
 
@@ -157,15 +160,18 @@ impl StatisticsEngine {
                 0
             }
         };
-        let listed_end = table::prefix(table.listed_until)
+        let listed_end = prefix_stats::prefix(table.listed_until)
             .min(end.clone())
             .max(start.clone());
-        let (inside, mut records, mut bytes) = (table::inside(start, end), 0.0, 0.0);
-        for (id, bucket) in table.range(table::touched(start, &listed_end)) {
+        let (inside, mut records, mut bytes) = (prefix_stats::inside(start, end), 0.0, 0.0);
+        for (id, bucket) in table.range(prefix_stats::touched(start, &listed_end)) {
             let mut share = 1.0;
             if !inside.contains(&id) {
-                let (from, to) = table::clip(id, start, end);
-                let whole = in_files(&table::prefix(id), &table::prefix(table::successor(id)));
+                let (from, to) = prefix_stats::clip(id, start, end);
+                let whole = in_files(
+                    &prefix_stats::prefix(id),
+                    &prefix_stats::prefix(prefix_stats::successor(id)),
+                );
                 share = (in_files(&from, &to) as f64 / whole.max(1) as f64).min(1.0);
             }
             records += share * bucket.counts.records.max(0) as f64;
@@ -187,16 +193,19 @@ impl StatisticsEngine {
     ) {
         let table = self.state.lock().table.clone();
         let end = if end.is_empty() {
-            table::prefix(END)
+            prefix_stats::prefix(END)
         } else {
             end.clone()
         };
-        let inside = table::inside(start, &end);
-        for (id, bucket) in table.range(table::touched(start, &end)) {
+        let inside = prefix_stats::inside(start, &end);
+        for (id, bucket) in table.range(prefix_stats::touched(start, &end)) {
             let mut counts = bucket.counts;
             if !inside.contains(&id) {
-                let (from, to) = table::clip(id, start, &end);
-                let (first, next) = (table::prefix(id), table::prefix(table::successor(id)));
+                let (from, to) = prefix_stats::clip(id, start, &end);
+                let (first, next) = (
+                    prefix_stats::prefix(id),
+                    prefix_stats::prefix(prefix_stats::successor(id)),
+                );
                 let share = match self.engine.approximate_size(&first, &next) {
                     0 => f64::from(u8::from(from == first)),
                     whole => self.engine.approximate_size(&from, &to) as f64 / whole as f64,
@@ -206,12 +215,12 @@ impl StatisticsEngine {
                 }
             }
             if counts.records > 0 {
-                table::with_prefix(id, |prefix| visit(prefix, counts));
+                prefix_stats::with_prefix(id, |prefix| visit(prefix, counts));
             }
         }
     }
 
-    fn compression(&self, table: &BucketTable) -> f64 {
+    fn compression(&self, table: &PrefixStatsTable) -> f64 {
         let (generation, known) = (self.engine.durable_generation(), *self.compression.lock());
         if let Some((_, ratio)) = known.filter(|it| it.0 == generation) {
             return ratio;

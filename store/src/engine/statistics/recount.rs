@@ -1,8 +1,8 @@
 //! The reads that writes have left undone: the old records of deferred keys, and the buckets whose counts are estimates.
 
-use super::change::DEFERRED_BYTES;
-use super::indexes::GarbageDetector;
-use super::table::{self, Accuracy, END};
+use super::indexes::DeadElementFinder;
+use super::prefix_stats::{self, CountAccuracy, END};
+use super::update::DEFERRED_BYTES;
 use super::{summaries, StatisticsEngine};
 use crate::engine::Snapshot;
 use crate::meta;
@@ -17,13 +17,13 @@ const RECORD_BYTES: usize = 512;
 const SEEK_BYTES: usize = 8 * RECORD_BYTES;
 
 /// The recount of one bucket, beside writes to it.
-pub(super) struct Recount {
+pub(super) struct PrefixRecount {
     id: u64,
     snapshot: Snapshot,
     next: Bytes,
     /// What was read so far, less the estimate at the moment of the snapshot.
     correction: RecordCounts,
-    owners: GarbageDetector,
+    owners: DeadElementFinder,
 }
 
 /// The read of a deferred key's old record.
@@ -44,7 +44,7 @@ impl StatisticsEngine {
             let taken = keys_max.min(state.deferred.len());
             let reads = state.deferred.drain(..taken).filter_map(|key| {
                 state.deferred_bytes -= key.len() + DEFERRED_BYTES;
-                let id = table::bucket_of(&key)?;
+                let id = prefix_stats::bucket_of(&key)?;
                 let bucket = state.table.get(id)?;
                 let before = bucket.deferred.get(&key)?.before.clone();
                 Some(DeferredRead {
@@ -125,21 +125,21 @@ impl StatisticsEngine {
         }
         let snapshot = self.engine.snapshot();
         while until < END && ids.len() < AT_ONCE {
-            let (from, mut found) = (table::prefix(until), None);
+            let (from, mut found) = (prefix_stats::prefix(until), None);
             snapshot.try_scan(meta::user_start(&from), meta::USER_END, &mut |key, _| {
-                found = table::bucket_of(key);
+                found = prefix_stats::bucket_of(key);
                 continue_if(found.is_none())
             })?;
-            until = found.map_or(END, table::successor);
+            until = found.map_or(END, prefix_stats::successor);
             if let Some(id) = found {
-                let (start, end) = (table::prefix(id), table::prefix(until));
+                let (start, end) = (prefix_stats::prefix(id), prefix_stats::prefix(until));
                 ids.push((id, self.engine.approximate_size(&start, &end)));
             }
         }
         self.change(|change| {
             for (id, bytes) in ids {
                 let bucket = change.bucket(id);
-                if bucket.accuracy == Accuracy::Estimated {
+                if bucket.accuracy == CountAccuracy::Estimated {
                     bucket.counts.bytes = bytes as i64;
                 }
             }
@@ -149,35 +149,39 @@ impl StatisticsEngine {
     }
 
     /// Takes the buckets in turns, from the one behind `last` on.
-    fn begin_recount(&self, last: &mut u64) -> Option<Recount> {
+    fn begin_recount(&self, last: &mut u64) -> Option<PrefixRecount> {
         let state = &mut *self.state.lock();
         let later = state.table.range(*last + 1..END);
         let (id, _) = later
             .chain(state.table.range(0..*last + 1))
-            .find(|(_, it)| it.accuracy != Accuracy::Exact)
+            .find(|(_, it)| it.accuracy != CountAccuracy::Exact)
             .filter(|_| state.installations == 0)?;
         let bucket = Arc::make_mut(&mut state.table).entry(id);
         let mut correction = RecordCounts::default();
         bucket.deferred.clear();
-        (bucket.accuracy, *last) = (Accuracy::Recounting, id);
+        (bucket.accuracy, *last) = (CountAccuracy::Recounting, id);
         correction -= bucket.counts;
-        Some(Recount {
+        Some(PrefixRecount {
             id,
             snapshot: self.engine.snapshot(),
-            next: table::prefix(id),
+            next: prefix_stats::prefix(id),
             correction,
-            owners: GarbageDetector::default(),
+            owners: DeadElementFinder::default(),
         })
     }
 
     /// Returns the recount unless it has ended.
-    fn read_page(&self, mut it: Recount, bytes: &mut usize) -> Result<Option<Recount>, String> {
+    fn read_page(
+        &self,
+        mut it: PrefixRecount,
+        bytes: &mut usize,
+    ) -> Result<Option<PrefixRecount>, String> {
         let (id, mut next, mut expiries, mut suspects) = (it.id, None, Vec::new(), Vec::new());
-        let end = table::prefix(table::successor(id));
+        let end = prefix_stats::prefix(prefix_stats::successor(id));
         it.snapshot.try_scan(&it.next, &end, &mut |key, record| {
             if *bytes == 0 {
                 next = Some(Bytes::copy_from_slice(key));
-            } else if table::bucket_of(key).is_some() {
+            } else if prefix_stats::bucket_of(key).is_some() {
                 let summary = self.model.summarize(key, record);
                 it.correction += summary.counts;
                 expiries.extend(summary.due_ms.map(|due_ms| (key.to_vec(), due_ms)));
@@ -189,10 +193,10 @@ impl StatisticsEngine {
         })?;
         Ok(self.change(|change| {
             let bucket =
-                Some(change.bucket(id)).filter(|it| it.accuracy == Accuracy::Recounting)?;
+                Some(change.bucket(id)).filter(|it| it.accuracy == CountAccuracy::Recounting)?;
             if next.is_none() {
                 bucket.counts += it.correction;
-                bucket.accuracy = Accuracy::Exact;
+                bucket.accuracy = CountAccuracy::Exact;
             }
             expiries
                 .iter()
@@ -200,7 +204,7 @@ impl StatisticsEngine {
             suspects
                 .iter()
                 .for_each(|owner| change.index_garbage(owner));
-            next.map(|next| Recount { next, ..it })
+            next.map(|next| PrefixRecount { next, ..it })
         }))
     }
 }

@@ -1,33 +1,35 @@
 //! A snapshot of the records, with the statistics of the same moment.
 
 use super::indexes::scan_expiries;
-use super::table::{self, Accuracy, Bucket, BucketTable};
+use super::prefix_stats::{self, CountAccuracy, PrefixStats, PrefixStatsTable};
 use super::{summaries, summary_at};
 use crate::engine::Snapshot;
 use bytes::Bytes;
 use rangekv_model::eval::{KeyedVisitor, View, Visitor};
-use rangekv_model::statistics::{RecordCounts, RecordModel, StatisticsView, SumQuery};
+use rangekv_model::statistics::{
+    RecordCounts, RecordCountsQuery, RecordSummarizer, StatisticsView,
+};
 use std::sync::Arc;
 
 /// A bucket with more deferred or due keys is scanned, page by page.
 const READS_MAX: usize = 4_096;
 
 #[derive(Clone)]
-pub(super) struct CountedSnapshot {
+pub(super) struct SnapshotWithStats {
     pub records: Snapshot,
-    pub table: Arc<BucketTable>,
-    pub model: &'static dyn RecordModel,
+    pub table: Arc<PrefixStatsTable>,
+    pub model: &'static dyn RecordSummarizer,
 }
 
-impl CountedSnapshot {
+impl SnapshotWithStats {
     /// The counts of a bucket without the keys that have expired by `now_ms`; `None` = they take a scan.
     fn exact(
         &self,
-        (id, bucket): (u64, &Bucket),
+        (id, bucket): (u64, &PrefixStats),
         now_ms: u64,
         mut on_read: impl FnMut(),
     ) -> Option<RecordCounts> {
-        if bucket.accuracy != Accuracy::Exact || bucket.deferred.len() > READS_MAX {
+        if bucket.accuracy != CountAccuracy::Exact || bucket.deferred.len() > READS_MAX {
             return None;
         }
         let mut counts = bucket.counts;
@@ -62,30 +64,30 @@ impl CountedSnapshot {
     }
 }
 
-impl StatisticsView for CountedSnapshot {
-    fn sum(&self, start: &Bytes, end: &Bytes, sum: SumQuery<'_>) -> (Bytes, Bytes) {
-        let listed_end = table::prefix(self.table.listed_until)
+impl StatisticsView for SnapshotWithStats {
+    fn sum(&self, start: &Bytes, end: &Bytes, sum: RecordCountsQuery<'_>) -> (Bytes, Bytes) {
+        let listed_end = prefix_stats::prefix(self.table.listed_until)
             .min(end.clone())
             .max(start.clone());
-        let (inside, mut goes_on) = (table::inside(start, end), true);
-        for (id, bucket) in self.table.range(table::touched(start, &listed_end)) {
-            if !table::with_prefix(id, sum.wants) {
+        let (inside, mut goes_on) = (prefix_stats::inside(start, end), true);
+        for (id, bucket) in self.table.range(prefix_stats::touched(start, &listed_end)) {
+            if !prefix_stats::with_prefix(id, sum.wants) {
                 continue;
             }
             if !goes_on {
-                return (table::prefix(id), table::prefix(id));
+                return (prefix_stats::prefix(id), prefix_stats::prefix(id));
             }
             let exact = || self.exact((id, bucket), sum.now_ms, || goes_on &= (sum.may_read)());
             match inside.contains(&id).then(exact).flatten() {
-                Some(counts) => table::with_prefix(id, |prefix| (sum.add)(prefix, counts)),
-                None => return table::clip(id, start, end),
+                Some(counts) => prefix_stats::with_prefix(id, |prefix| (sum.add)(prefix, counts)),
+                None => return prefix_stats::clip(id, start, end),
             }
         }
         (listed_end, end.clone())
     }
 }
 
-impl View for CountedSnapshot {
+impl View for SnapshotWithStats {
     fn stop_caching(&self) {
         self.records.stop_caching();
     }

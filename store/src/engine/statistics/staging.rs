@@ -1,38 +1,38 @@
 //! Counts a received snapshot while it arrives. Only its buckets that need index entries are read again.
 
-use super::indexes::GarbageDetector;
-use super::table::{self, BucketTable, END};
+use super::indexes::DeadElementFinder;
+use super::prefix_stats::{self, PrefixStatsTable, END};
 use super::StatisticsEngine;
 use crate::engine::{downcast_staged, SnapshotStager, StagedSnapshot, WriteBatch};
 use bytes::Bytes;
-use rangekv_model::statistics::RecordModel;
+use rangekv_model::statistics::RecordSummarizer;
 use std::io;
 
 pub(super) struct CountingStager {
     stager: Box<dyn SnapshotStager>,
-    model: &'static dyn RecordModel,
-    table: BucketTable,
-    owners: GarbageDetector,
+    model: &'static dyn RecordSummarizer,
+    table: PrefixStatsTable,
+    owners: DeadElementFinder,
 }
 
-struct CountedStagedSnapshot(Box<dyn StagedSnapshot>, BucketTable);
+struct CountedStagedSnapshot(Box<dyn StagedSnapshot>, PrefixStatsTable);
 
 impl CountingStager {
-    pub fn new(stager: Box<dyn SnapshotStager>, model: &'static dyn RecordModel) -> Self {
-        let mut table = BucketTable::default();
+    pub fn new(stager: Box<dyn SnapshotStager>, model: &'static dyn RecordSummarizer) -> Self {
+        let mut table = PrefixStatsTable::default();
         table.listed_until = END;
         CountingStager {
             stager,
             model,
             table,
-            owners: GarbageDetector::default(),
+            owners: DeadElementFinder::default(),
         }
     }
 }
 
 impl SnapshotStager for CountingStager {
     fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        if let Some(id) = table::bucket_of(key) {
+        if let Some(id) = prefix_stats::bucket_of(key) {
             let (bucket, summary) = (self.table.entry(id), self.model.summarize(key, value));
             bucket.counts += summary.counts;
             let suspect = self.owners.suspect(self.model, key, summary.extent);
@@ -71,7 +71,7 @@ impl StatisticsEngine {
             clear.iter().for_each(|span| change.clear_summaries(span));
             let old = clear
                 .iter()
-                .flat_map(|(start, end)| change.listed(table::touched(start, end)));
+                .flat_map(|(start, end)| change.listed(prefix_stats::touched(start, end)));
             for id in Vec::from_iter(old.chain(new.range(0..END).map(|it| it.0))) {
                 change.bucket(id).invalidate();
             }

@@ -1,6 +1,6 @@
 //! Two caches of summaries, which spare a write the read of the record that it replaces.
 //!
-//! [`RecentWrites`] is in memory. The other one is on disk, and has the summaries of large records. These lie in blob files, which are far
+//! [`SummaryCache`] is in memory. The other one is on disk, and has the summaries of large records. These lie in blob files, which are far
 //! larger than memory, while their summaries are not.
 //!
 //! ```text
@@ -12,7 +12,7 @@
 use crate::codec::{get_varint, put_varint};
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use rangekv_model::statistics::{ElementExtent, RecordCounts, RecordModel, RecordSummary};
+use rangekv_model::statistics::{ElementExtent, RecordCounts, RecordSummarizer, RecordSummary};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 /// From this size on, a record's summary is stored, bytes.
@@ -26,16 +26,16 @@ type Entry = (u64, PackedSummary);
 
 /// A direct-mapped cache of the summaries that were written last. The default holds nothing.
 #[derive(Default)]
-pub struct RecentWrites {
+pub struct SummaryCache {
     entries: Vec<Entry>,
     seed: u64,
 }
 
-impl RecentWrites {
+impl SummaryCache {
     /// Takes `bytes` of memory. `seed` should be secret.
-    pub fn new(bytes: usize, seed: u64) -> RecentWrites {
+    pub fn new(bytes: usize, seed: u64) -> SummaryCache {
         let entries = vec![Entry::default(); bytes / size_of::<Entry>()];
-        RecentWrites { entries, seed }
+        SummaryCache { entries, seed }
     }
 
     pub(super) fn clear(&mut self) {
@@ -75,7 +75,7 @@ pub(super) fn decode(value: &[u8]) -> Option<RecordSummary> {
 
 /// The summaries of `keys`, which are in order. It reads the records of all keys, or if `are_stored`, of those without a stored summary.
 pub(super) fn read(
-    model: &dyn RecordModel,
+    model: &dyn RecordSummarizer,
     view: &dyn View,
     keys: &[Bytes],
     are_stored: bool,

@@ -160,7 +160,7 @@ impl FileDisk {
         // A full disk may need the space of what is being removed.
         self.file_jobs.wait()?;
         let path = self.spare_path();
-        fill(path, capacity, FillMode::Foreground)
+        fill(path, capacity, PreallocationMode::Foreground)
     }
 }
 
@@ -174,7 +174,7 @@ fn failed<'a>(what: &'a str, dir: &'a Path) -> impl Fn(io::Error) -> io::Error +
 
 /// Whether the log waits while a file is filled.
 #[derive(Clone, Copy, PartialEq)]
-enum FillMode {
+enum PreallocationMode {
     /// The log waits.
     Foreground,
     /// The log goes on. Its own syncs should not wait behind many zeros, so the file is synced
@@ -184,7 +184,7 @@ enum FillMode {
 }
 
 /// Writes a file of zeros, durably except for its name.
-fn fill(path: PathBuf, capacity: u64, mode: FillMode) -> io::Result<PathBuf> {
+fn fill(path: PathBuf, capacity: u64, mode: PreallocationMode) -> io::Result<PathBuf> {
     let temporary = path.with_extension("tmp");
     let written = (|| {
         let file = File::create(&temporary)?;
@@ -194,7 +194,7 @@ fn fill(path: PathBuf, capacity: u64, mode: FillMode) -> io::Result<PathBuf> {
             let n = zeros.len().min((capacity - offset) as usize);
             file.write_all_at(&zeros[..n], offset)?;
             offset += n as u64;
-            if mode == FillMode::Background {
+            if mode == PreallocationMode::Background {
                 file.sync_data()?;
             }
         }
@@ -248,7 +248,7 @@ impl LogDisk for FileDisk {
         if self.spares.is_empty() {
             let spare = self.spare_path();
             let thread = std::thread::Builder::new().name("log-spare".into());
-            match thread.spawn(move || fill(spare, capacity, FillMode::Background)) {
+            match thread.spawn(move || fill(spare, capacity, PreallocationMode::Background)) {
                 Ok(filling) => self.filling = Some(filling),
                 Err(error) => tracing::warn!(%error, "no thread to prepare a log segment"),
             }

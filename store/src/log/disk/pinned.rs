@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 /// A set of pinned files. Clones share it. Its lock is never held during a call to the disk.
 #[derive(Clone, Default)]
-pub struct PinnedFiles(Arc<Mutex<BTreeMap<PathBuf, Option<OpenFile>>>>);
+pub struct PinnedFiles(Arc<Mutex<BTreeMap<PathBuf, Option<PinnedFile>>>>);
 
 /// Because the file is open, no other file can get its inode number.
 #[derive(Clone)]
-struct OpenFile {
+struct PinnedFile {
     file: Arc<File>,
     bytes_min: u64,
 }
@@ -39,7 +39,7 @@ impl PinnedFiles {
     pub fn pin(&self, path: PathBuf, file: Arc<File>) -> io::Result<()> {
         let found = file.metadata()?;
         let bytes_min = if found.is_dir() { 0 } else { found.len() };
-        let pinned = Some(OpenFile { file, bytes_min });
+        let pinned = Some(PinnedFile { file, bytes_min });
         self.0.lock().insert(path, pinned);
         Ok(())
     }
@@ -78,7 +78,7 @@ impl PinnedFiles {
     }
 }
 
-fn how_lost(path: &Path, pinned: Option<&OpenFile>) -> io::Result<Option<&'static str>> {
+fn how_lost(path: &Path, pinned: Option<&PinnedFile>) -> io::Result<Option<&'static str>> {
     use ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
     let compare = || -> io::Result<_> {
         let found = fs::metadata(path)?;

@@ -16,7 +16,7 @@ pub struct SimDisk {
 
 /// The unsynced writes that survive a power failure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Crash {
+pub struct PowerLossOutcome {
     /// Number of unsynced writes that survive, oldest first.
     pub keep: usize,
     /// Damage to the last surviving write.
@@ -97,7 +97,7 @@ impl SimDisk {
     }
 
     /// Loses power. The worker that used the disk must be gone.
-    pub fn crash(&self, crash: Crash) {
+    pub fn crash(&self, crash: PowerLossOutcome) {
         let mut state = self.state.lock();
         if crash.keep == 0 {
             state.marks[0] = state.marks[1].clone();

@@ -19,7 +19,7 @@ use raft::eraftpb::{Entry, EntryType, HardState};
 use rangekv_proto::varint::{self, put};
 use rangekv_proto::{RangeId, ReplicaId};
 
-use crate::log::Tombstone;
+use crate::log::ReplicaTombstone;
 
 pub(super) const SEGMENT_HEADER_BYTES: usize = 32;
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
@@ -84,7 +84,7 @@ pub(super) fn payload_bytes(header: &[u8]) -> u64 {
 }
 
 /// A record with a valid checksum.
-pub(super) struct Record<'a> {
+pub(super) struct LogRecord<'a> {
     pub(super) sequence: u64,
     pub(super) synced: u64,
     pub(super) payload: &'a [u8],
@@ -95,7 +95,7 @@ pub(super) fn decode_record<'a>(
     bytes: &'a [u8],
     segment: u64,
     sequences: &std::ops::RangeInclusive<u64>,
-) -> Option<Record<'a>> {
+) -> Option<LogRecord<'a>> {
     let header = bytes.get(..RECORD_HEADER_BYTES)?;
     let payload = u32_at(header, 0) as usize;
     let sequence = u64_at(header, 8);
@@ -106,7 +106,7 @@ pub(super) fn decode_record<'a>(
     if record_crc(record, segment) != u32_at(header, 4) {
         return None;
     }
-    Some(Record {
+    Some(LogRecord {
         sequence,
         synced: u64_at(header, 16),
         payload: &record[RECORD_HEADER_BYTES..],
@@ -138,9 +138,9 @@ pub(super) enum LogOperation {
     Compact(RangeId, u64, u64),
     Reset(RangeId, u64, u64, HardState),
     /// Removes the group.
-    Destroy(RangeId, Tombstone),
+    Destroy(RangeId, ReplicaTombstone),
     /// A tombstone written again. It does not remove a later replica of the range.
-    Tombstone(RangeId, Tombstone),
+    Tombstone(RangeId, ReplicaTombstone),
 }
 
 pub(super) fn put_append(out: &mut Vec<u8>, group: RangeId, entries: &[Entry]) {
@@ -182,17 +182,17 @@ pub(super) fn put_reset(
     put_state(out, hard_state);
 }
 
-pub(super) fn put_destroy(out: &mut Vec<u8>, group: RangeId, tombstone: Tombstone) {
+pub(super) fn put_destroy(out: &mut Vec<u8>, group: RangeId, tombstone: ReplicaTombstone) {
     out.push(DESTROY);
     put_tombstone_fields(out, group, tombstone);
 }
 
-pub(super) fn put_tombstone(out: &mut Vec<u8>, group: RangeId, tombstone: Tombstone) {
+pub(super) fn put_tombstone(out: &mut Vec<u8>, group: RangeId, tombstone: ReplicaTombstone) {
     out.push(TOMBSTONE);
     put_tombstone_fields(out, group, tombstone);
 }
 
-fn put_tombstone_fields(out: &mut Vec<u8>, group: RangeId, tombstone: Tombstone) {
+fn put_tombstone_fields(out: &mut Vec<u8>, group: RangeId, tombstone: ReplicaTombstone) {
     put_varints(out, &[group.0, tombstone.replica.0, tombstone.conf_version]);
 }
 
@@ -296,8 +296,8 @@ impl<'a> LogOperationReader<'a> {
         })
     }
 
-    fn tombstone(&mut self) -> Result<Tombstone, CorruptBytes> {
-        Ok(Tombstone {
+    fn tombstone(&mut self) -> Result<ReplicaTombstone, CorruptBytes> {
+        Ok(ReplicaTombstone {
             replica: ReplicaId(self.varint()?),
             conf_version: self.varint()?,
         })
@@ -346,7 +346,7 @@ mod tests {
             term: 8,
             ..Entry::default()
         };
-        let grave = Tombstone {
+        let grave = ReplicaTombstone {
             replica: ReplicaId(9),
             conf_version: 1 << 40,
         };

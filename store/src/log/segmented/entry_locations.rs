@@ -115,7 +115,7 @@ impl EntryLocations {
     }
 
     /// What to read for entries from `index` on, of `bytes_max` bytes or a little more. `None` if the entry is gone.
-    pub(super) fn extents(&self, index: u64, bytes_max: u64) -> Option<Vec<Extent>> {
+    pub(super) fn extents(&self, index: u64, bytes_max: u64) -> Option<Vec<SegmentExtent>> {
         self.segment_of(index)?;
         let from = self.place_of(index);
         let mut bytes = 0;
@@ -126,7 +126,7 @@ impl EntryLocations {
             }
             bytes += place.bytes;
             let next = self.places.get(i + 1);
-            extents.push(Extent {
+            extents.push(SegmentExtent {
                 segment: place.segment,
                 offset: place.offset,
                 end: next.map_or(self.next, |next| next.first_index),
@@ -138,7 +138,7 @@ impl EntryLocations {
 
 /// A part of a segment.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Extent {
+pub(super) struct SegmentExtent {
     /// The segment's id.
     pub(super) segment: u64,
     /// Where the first record begins.
@@ -152,7 +152,7 @@ pub(super) fn read(
     group: RangeId,
     index: u64,
     bytes_max: u64,
-    extents: Vec<(Extent, Box<dyn SegmentReader>)>,
+    extents: Vec<(SegmentExtent, Box<dyn SegmentReader>)>,
 ) -> io::Result<Vec<Entry>> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     let mut next = index;
@@ -224,7 +224,7 @@ mod tests {
         places.append((25, 40), (1, 300), 50);
         places.append((41, 50), (2, 32), PLACE_BYTES);
         places.append((51, 51), (2, 900), 50);
-        let extent = |segment, offset, end| Extent {
+        let extent = |segment, offset, end| SegmentExtent {
             segment,
             offset,
             end,

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// both fields, the first begins at `first_index`, and there are runs exactly if there are entries.
 /// A segment's `live` is the number of its entries over all groups.
 #[derive(Debug, Default)]
-pub(super) struct GroupIndex {
+pub(super) struct GroupLogIndex {
     pub(super) hard_state: HardState,
     /// The segment that `hard_state` was last written to.
     pub(super) hard_state_segment: u64,
@@ -48,14 +48,14 @@ fn release(segments: &mut Segments, segment: u64, entries: u64) {
     segment.live -= entries;
 }
 
-impl GroupIndex {
+impl GroupLogIndex {
     /// A group whose first operation is in `segment`.
     pub(super) fn new(segment: u64) -> Self {
-        GroupIndex {
+        GroupLogIndex {
             hard_state_segment: segment,
             truncated_segment: segment,
             first_index: 1,
-            ..GroupIndex::default()
+            ..GroupLogIndex::default()
         }
     }
 

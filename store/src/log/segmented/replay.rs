@@ -8,12 +8,12 @@
 use super::codec::{
     self, LogOperation, LogOperationReader, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES,
 };
-use super::index::{GroupIndex, Segments};
-use super::sync_mark::SyncMark;
+use super::index::{GroupLogIndex, Segments};
+use super::sync_mark::DurableLogMark;
 use super::{entry_size, LogError, SegmentInfo};
 use crate::bugs::{self, Bug};
 use crate::log::disk::LogDisk;
-use crate::log::{GroupLog, RecoveredLog, Tombstone};
+use crate::log::{RecoveredGroupLog, RecoveredLog, ReplicaTombstone};
 use raft::eraftpb::Entry;
 use rangekv_proto::RangeId;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,12 +24,12 @@ const SEQUENCES_AHEAD_MAX: u64 = 1 << 20;
 
 /// What the segments read so far contain. The log continues with it.
 #[derive(Default)]
-pub(super) struct Replay {
-    pub(super) groups: BTreeMap<RangeId, GroupIndex>,
+pub(super) struct LogReplayState {
+    pub(super) groups: BTreeMap<RangeId, GroupLogIndex>,
     /// The entries that the indexes in `groups` count.
     entries: BTreeMap<RangeId, VecDeque<Entry>>,
     /// Tombstones, with the segment that each was last written to.
-    pub(super) tombstones: BTreeMap<RangeId, (Tombstone, u64)>,
+    pub(super) tombstones: BTreeMap<RangeId, (ReplicaTombstone, u64)>,
     pub(super) segments: Segments,
     /// Sequence of the last record.
     pub(super) sequence: u64,
@@ -39,11 +39,11 @@ pub(super) struct Replay {
     pub(super) has_torn_tail: bool,
 }
 
-impl Replay {
+impl LogReplayState {
     /// Replays all segments. Fails if they lack something that was durable.
-    pub(super) fn all(disk: &mut impl LogDisk) -> Result<Replay, LogError> {
+    pub(super) fn all(disk: &mut impl LogDisk) -> Result<LogReplayState, LogError> {
         let ids = disk.list()?;
-        let mut replay = Replay::default();
+        let mut replay = LogReplayState::default();
         // The very first segment begins at sequence 1. A later segment is the first on disk only if
         // its own beginning is known to be durable.
         let mut expected = (ids.first() == Some(&1)).then_some(1);
@@ -57,14 +57,14 @@ impl Replay {
             let tail = &bytes[replay.segments[&id].bytes as usize..];
             replay.has_torn_tail = is_last && written_bytes(tail) > 0;
         }
-        match SyncMark::decode(&disk.read_mark()?) {
+        match DurableLogMark::decode(&disk.read_mark()?) {
             Some(_) if bugs::active(Bug::SyncMarkIgnored) => Ok(replay),
             Some(mark) => replay.check_mark(mark).map(|()| replay),
             None => Ok(replay),
         }
     }
 
-    fn check_mark(&self, mark: SyncMark) -> Result<(), LogError> {
+    fn check_mark(&self, mark: DurableLogMark) -> Result<(), LogError> {
         let oldest = self.segments.keys().next();
         let is_current = mark.sequence > 0 && self.vouched <= mark.sequence;
         if is_current && oldest.is_none_or(|oldest| *oldest > mark.oldest_segment) {
@@ -141,9 +141,9 @@ impl Replay {
         Ok(next_sequence)
     }
 
-    fn group(&mut self, group: RangeId, segment: u64) -> (&mut GroupIndex, &mut Segments) {
+    fn group(&mut self, group: RangeId, segment: u64) -> (&mut GroupLogIndex, &mut Segments) {
         let index = self.groups.entry(group);
-        let index = index.or_insert_with(|| GroupIndex::new(segment));
+        let index = index.or_insert_with(|| GroupLogIndex::new(segment));
         (index, &mut self.segments)
     }
 
@@ -209,7 +209,7 @@ impl Replay {
                     first,
                 });
             }
-            let log = GroupLog {
+            let log = RecoveredGroupLog {
                 hard_state: index.hard_state.clone(),
                 truncated_index: index.truncated_index,
                 truncated_term: index.truncated_term,

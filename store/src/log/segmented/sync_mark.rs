@@ -15,14 +15,14 @@ const BYTES: usize = 20;
 
 /// What the log has promised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SyncMark {
+pub(super) struct DurableLogMark {
     /// All records up to this sequence are durable.
     pub(super) sequence: u64,
     /// No segment from this one on is removed until a durable record vouches for more than `sequence`.
     pub(super) oldest_segment: u64,
 }
 
-impl SyncMark {
+impl DurableLogMark {
     pub(super) fn encode(self) -> [u8; BYTES] {
         let mut bytes = [0; BYTES];
         bytes[..8].copy_from_slice(&self.sequence.to_le_bytes());
@@ -33,9 +33,9 @@ impl SyncMark {
     }
 
     /// `None` if the bytes are no intact mark.
-    pub(super) fn decode(bytes: &[u8]) -> Option<SyncMark> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<DurableLogMark> {
         let bytes = bytes.get(..BYTES)?;
-        let mark = SyncMark {
+        let mark = DurableLogMark {
             sequence: u64::from_le_bytes(*bytes.first_chunk()?),
             oldest_segment: u64::from_le_bytes(*bytes[8..].first_chunk()?),
         };

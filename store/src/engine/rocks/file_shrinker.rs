@@ -61,25 +61,25 @@ pub(super) fn files_by_age(dir: &Path, extensions: &[&str]) -> io::Result<Vec<Pa
 }
 
 fn run(dir: &Path, end: &Receiver<()>) {
-    let (mut held, mut pause) = (HeldFiles::default(), POLL_INTERVAL);
+    let (mut held, mut pause) = (FileShrinkerState::default(), POLL_INTERVAL);
     while end.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         pause = held.go_on(dir).unwrap_or_else(|error| {
             tracing::debug!(%error, "removed files are freed at once");
-            held = HeldFiles::default();
+            held = FileShrinkerState::default();
             POLL_INTERVAL
         });
     }
 }
 
 #[derive(Default)]
-struct HeldFiles {
+struct FileShrinkerState {
     named: BTreeMap<PathBuf, File>,
     /// With their lengths.
     removed: Vec<(File, u64)>,
     steps: u32,
 }
 
-impl HeldFiles {
+impl FileShrinkerState {
     /// Takes one step, or looks for work. Returns the pause before the next call.
     fn go_on(&mut self, dir: &Path) -> io::Result<Duration> {
         let space = rustix::fs::statvfs(dir)?;
@@ -151,7 +151,7 @@ mod tests {
         files
             .iter()
             .for_each(|file| file.set_len(3 * STEP_BYTES).unwrap());
-        let mut held = HeldFiles::default();
+        let mut held = FileShrinkerState::default();
         held.poll(dir.path()).unwrap();
         fs::hard_link(path("2.sst"), path("backup")).unwrap();
         fs::remove_file(path("2.sst")).unwrap();

@@ -8,10 +8,10 @@
 //! threads does not wait for others: the job gets a thread that ends with it. [`FairShareScheduler`] divides processors and memory.
 
 use crate::fair_share::{FairShareScheduler, WorkOwner};
-use crate::memory::MemoryWatch;
+use crate::memory::MemoryMonitor;
 use crossbeam::channel::{bounded, unbounded, Receiver, RecvTimeoutError, Select, Sender};
 use rangekv_model_redis::script;
-use rangekv_proto::UserTag;
+use rangekv_proto::UserNameHash;
 use rangekv_store::engine::rocks::threads::lower_priority;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -52,7 +52,7 @@ struct QueuedEvaluation {
 
 impl EvaluationPool {
     /// Starts the threads. Further ones start only if `memory` has `job_bytes` for each.
-    pub fn start(memory: Arc<MemoryWatch>, job_bytes: u64) -> io::Result<Self> {
+    pub fn start(memory: Arc<MemoryMonitor>, job_bytes: u64) -> io::Result<Self> {
         let (jobs, submitted) = unbounded();
         let (hand, receiver) = bounded(0);
         for _ in 0..THREADS_MIN {
@@ -84,9 +84,9 @@ impl EvaluationPool {
 /// Hands jobs to threads.
 struct EvaluationScheduler {
     /// None is empty.
-    queues: BTreeMap<UserTag, VecDeque<QueuedEvaluation>>,
+    queues: BTreeMap<UserNameHash, VecDeque<QueuedEvaluation>>,
     shares: Arc<FairShareScheduler>,
-    memory: Arc<MemoryWatch>,
+    memory: Arc<MemoryMonitor>,
     job_bytes: u64,
     /// Threads for all users, beyond [`THREADS_MIN`].
     added: Vec<JoinHandle<()>>,
@@ -141,13 +141,13 @@ impl EvaluationScheduler {
     }
 
     /// The user whose turn it is. A job must be queued.
-    fn next_user(&self, threads: &BTreeMap<UserTag, usize>) -> UserTag {
+    fn next_user(&self, threads: &BTreeMap<UserNameHash, usize>) -> UserNameHash {
         let queues = self.queues.iter();
         let next = queues.min_by_key(|(user, queue)| (threads.get(*user), queue[0].since));
         *next.expect("a job is queued").0
     }
 
-    fn pop(&mut self, user: UserTag) -> EvaluationJob {
+    fn pop(&mut self, user: UserNameHash) -> EvaluationJob {
         let first = self.queues.get_mut(&user).and_then(VecDeque::pop_front);
         let QueuedEvaluation { owner, job, .. } = first.expect("no queue is empty");
         self.queues.retain(|_, queue| !queue.is_empty());
@@ -221,7 +221,7 @@ fn warn(error: &io::Error) {
 
 fn start(
     jobs: &Receiver<EvaluationJob>,
-    memory: &Arc<MemoryWatch>,
+    memory: &Arc<MemoryMonitor>,
     stays: bool,
 ) -> io::Result<JoinHandle<()>> {
     let (jobs, memory) = (jobs.clone(), memory.clone());
@@ -229,7 +229,7 @@ fn start(
     thread.spawn(move || run(&jobs, &memory, stays))
 }
 
-fn run(jobs: &Receiver<EvaluationJob>, memory: &MemoryWatch, stays: bool) {
+fn run(jobs: &Receiver<EvaluationJob>, memory: &MemoryMonitor, stays: bool) {
     lower_priority(NICENESS);
     let mut idle_since = Instant::now();
     loop {
@@ -252,12 +252,12 @@ mod tests {
 
     /// Returns when a job of `owner` has run, behind so many jobs of the default user that never end.
     fn run_behind(count: usize, owner: WorkOwner) {
-        let evaluations = EvaluationPool::start(MemoryWatch::new(), 0).unwrap();
+        let evaluations = EvaluationPool::start(MemoryMonitor::new(), 0).unwrap();
         let (_never, endless) = unbounded::<()>();
         for _ in 0..count {
             let (endless, owner) = (
                 endless.clone(),
-                WorkOwner::uncancellable(UserTag::default()),
+                WorkOwner::uncancellable(UserNameHash::default()),
             );
             evaluations.submit(owner, Box::new(move || _ = endless.recv()));
         }
@@ -270,7 +270,7 @@ mod tests {
     fn a_job_does_not_wait_for_jobs_that_never_end() {
         run_behind(
             2 * THREADS_MIN,
-            WorkOwner::uncancellable(UserTag::default()),
+            WorkOwner::uncancellable(UserNameHash::default()),
         );
     }
 
@@ -278,13 +278,13 @@ mod tests {
     fn a_job_does_not_wait_for_the_queue_of_another_user() {
         run_behind(
             4 * THREADS_MAX,
-            WorkOwner::uncancellable(UserTag::of(b"other")),
+            WorkOwner::uncancellable(UserNameHash::of(b"other")),
         );
     }
 
     #[test]
     fn a_cancelled_job_leaves_its_queue() {
-        let (user, is_waiting) = (UserTag::default(), Arc::new(|| false));
+        let (user, is_waiting) = (UserNameHash::default(), Arc::new(|| false));
         run_behind(4 * THREADS_MAX, WorkOwner { user, is_waiting });
     }
 }

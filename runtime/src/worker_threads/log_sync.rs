@@ -10,7 +10,7 @@
 //! submitted. After a failed sync the process ends (failed-sync-is-fatal).
 
 use super::mailbox::Mailbox;
-use super::mean::MovingAverage;
+use super::moving_average::MovingAverage;
 use crate::clock;
 use parking_lot::{Condvar, Mutex};
 use rangekv_store::log::SyncJob;
@@ -25,9 +25,9 @@ const THREADS: usize = 4;
 const WORTH_NS: u64 = 1_000_000;
 
 /// Threads that sync the Raft log for the worker. Dropping it ends the threads when they have nothing to do.
-pub struct LogSyncThreads(Arc<Shared>);
+pub struct LogSyncThreads(Arc<LogSyncState>);
 
-struct Shared {
+struct LogSyncState {
     queue: Mutex<SyncQueue>,
     submitted: Condvar,
     ended: Condvar,
@@ -47,7 +47,7 @@ struct SyncQueue {
 impl LogSyncThreads {
     /// Starts the threads, which report to `mailbox`.
     pub fn start(mailbox: Arc<Mailbox>) -> io::Result<Self> {
-        let syncers = LogSyncThreads(Arc::new(Shared {
+        let syncers = LogSyncThreads(Arc::new(LogSyncState {
             queue: Mutex::default(),
             submitted: Condvar::new(),
             ended: Condvar::new(),
@@ -113,7 +113,7 @@ impl Drop for LogSyncThreads {
     }
 }
 
-impl Shared {
+impl LogSyncState {
     /// Whether another sync may begin. Quick ones take turns, and so each carries more.
     fn may_begin(&self, queue: &SyncQueue) -> bool {
         queue.running.is_empty() || self.mean_ns.get() > WORTH_NS

@@ -1,8 +1,8 @@
 //! One step of the statistics: it changes the table, and collects the batch that keeps the disk the same.
 
-use super::indexes::{expiry_key, garbage_key, GarbageDetector};
-use super::table::{self, Accuracy, Bucket, BucketTable, DeferredKey};
-use super::{summaries, State, StatisticsEngine};
+use super::indexes::{expiry_key, garbage_key, DeadElementFinder};
+use super::prefix_stats::{self, CountAccuracy, PrefixStats, PrefixStatsTable, UncountedWrite};
+use super::{summaries, StatisticsEngine, StatisticsState};
 use crate::engine::{Snapshot, WriteBatch};
 use bytes::Bytes;
 use rangekv_model::statistics::{RecordCounts, RecordSummary};
@@ -21,7 +21,7 @@ pub(super) const DEFERRED_BYTES: usize = 384;
 const DENSE_DELETIONS: (i64, i64) = (8, 64);
 
 pub(super) struct StatisticsUpdate<'a> {
-    pub state: &'a mut State,
+    pub state: &'a mut StatisticsState,
     pub batch: WriteBatch,
     /// Buckets for the journal.
     changed: Vec<u64>,
@@ -55,7 +55,7 @@ impl StatisticsEngine {
     }
 
     /// The summary of the present record of `key`; `None` = a file must be read for it.
-    fn peek_summary(&self, key: &[u8], bucket: &Bucket) -> Option<RecordSummary> {
+    fn peek_summary(&self, key: &[u8], bucket: &PrefixStats) -> Option<RecordSummary> {
         let mut found = None;
         let summarize = &mut |record: &[u8]| found = Some(self.model.summarize(key, record));
         if self.engine.peek_in_memory(key, summarize) {
@@ -72,11 +72,11 @@ impl StatisticsEngine {
 }
 
 impl StatisticsUpdate<'_> {
-    pub fn table(&mut self) -> &mut BucketTable {
+    pub fn table(&mut self) -> &mut PrefixStatsTable {
         Arc::make_mut(&mut self.state.table)
     }
 
-    pub fn bucket(&mut self, id: u64) -> &mut Bucket {
+    pub fn bucket(&mut self, id: u64) -> &mut PrefixStats {
         if self.changed.last() != Some(&id) {
             self.changed.push(id);
         }
@@ -92,11 +92,12 @@ impl StatisticsUpdate<'_> {
     pub fn clear(&mut self, span @ (start, end): &(Bytes, Bytes)) {
         self.clear_summaries(span);
         self.state.recent.clear();
-        let (inside, mut has_expiries) = (table::inside(start, end), false);
-        for id in self.listed(table::touched(start, end)) {
+        let (inside, mut has_expiries) = (prefix_stats::inside(start, end), false);
+        for id in self.listed(prefix_stats::touched(start, end)) {
             let bucket = self.bucket(id);
             if inside.contains(&id) {
-                has_expiries |= std::mem::replace(bucket, Bucket::new(true)).due_ms != u64::MAX;
+                has_expiries |=
+                    std::mem::replace(bucket, PrefixStats::new(true)).due_ms != u64::MAX;
             } else {
                 bucket.invalidate();
             }
@@ -109,7 +110,7 @@ impl StatisticsUpdate<'_> {
 
     /// summary-is-current
     pub fn clear_summaries(&mut self, (start, end): &(Bytes, Bytes)) {
-        let mut buckets = self.state.table.range(table::touched(start, end));
+        let mut buckets = self.state.table.range(prefix_stats::touched(start, end));
         if buckets.any(|it| it.1.has_summaries) {
             let span = [start, end].map(|it| summaries::stored_key(it));
             self.batch.delete_ranges.push(span.into());
@@ -128,7 +129,7 @@ impl StatisticsUpdate<'_> {
 
     pub fn index_garbage(&mut self, owner: &[u8]) {
         // The journal must move on, so that the next entry has another value.
-        self.changed.extend(table::bucket_of(owner));
+        self.changed.extend(prefix_stats::bucket_of(owner));
         self.batch
             .put(garbage_key(owner), self.state.journal.position());
     }
@@ -151,12 +152,12 @@ impl StatisticsUpdate<'_> {
         // The last write of a key counts.
         let writes = batch.puts.iter().rev();
         let mut writes = Vec::from_iter(
-            writes.filter_map(|(key, record)| Some((table::bucket_of(key)?, key, record))),
+            writes.filter_map(|(key, record)| Some((prefix_stats::bucket_of(key)?, key, record))),
         );
         writes.sort_by_key(|&(id, key, _)| (id, key));
         writes.dedup_by(|a, b| a.1 == b.1);
         let before = LazyCell::new(|| engine.snapshot());
-        let mut owners = GarbageDetector::default();
+        let mut owners = DeadElementFinder::default();
         for of_bucket in writes.chunk_by(|a, b| a.0 == b.0) {
             let (least, most) = DENSE_DELETIONS;
             let deletions = of_bucket.iter().filter(|it| it.2.is_none()).count() as i64;
@@ -214,13 +215,13 @@ impl StatisticsUpdate<'_> {
             let bucket = self.bucket(id);
             // The old record was probably like the new one.
             bucket.counts -= latest.counts;
-            bucket.accuracy = Accuracy::Estimated;
+            bucket.accuracy = CountAccuracy::Estimated;
             return;
         }
         let (key, before) = (Bytes::copy_from_slice(key), before.clone());
         self.bucket(id)
             .deferred
-            .insert(key.clone(), Box::new(DeferredKey { before, latest }));
+            .insert(key.clone(), Box::new(UncountedWrite { before, latest }));
         self.state.deferred_bytes += key.len() + DEFERRED_BYTES;
         self.state.deferred.push_back(key);
     }

@@ -1,9 +1,9 @@
 //! Builds a store that is a member of a cluster: opens its data, makes its worker ready to run, and starts its background
 //! tasks.
 
-use super::exports::ExportRunner;
+use super::export_process::ExportRunner;
 use super::fair_share;
-use super::memory::{warn_of_small_cache, MemoryBudgets, MemoryWatch};
+use super::memory::{warn_of_small_cache, MemoryBudgets, MemoryMonitor};
 use super::notices;
 use super::options::NodeOptions;
 use super::pubsub::InboundPubSub;
@@ -11,20 +11,20 @@ use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
 use super::running_node::RunningNode;
 use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
-use super::stores::NodeStores;
+use super::store_sender::NodeStoreSender;
 use super::transport::{Transport, FRONTENDS, MAIN, REPORTS};
 use super::worker_threads::ballast::Ballast;
 use super::worker_threads::catch_up::CatchUpThreads;
-use super::worker_threads::disk::{self, DiskWatch};
 use super::worker_threads::disk_reads::PrefetchQueue;
+use super::worker_threads::disk_space::{self, DiskSpaceMonitor};
 use super::worker_threads::driver;
-use super::worker_threads::evaluations::EvaluationPool;
-use super::worker_threads::mailbox::{mailbox, Inbox, Mailbox, MailboxLimits};
+use super::worker_threads::evaluation_pool::EvaluationPool;
+use super::worker_threads::log_sync::LogSyncThreads;
+use super::worker_threads::mailbox::{mailbox, Mailbox, MailboxLimits, MailboxReceiver};
+use super::worker_threads::open_store::{self, OpenedStore};
 use super::worker_threads::pool::WorkerPool;
 use super::worker_threads::round::RoundContext;
-use super::worker_threads::storage::{self, OpenedStore};
 use super::worker_threads::store_latency;
-use super::worker_threads::syncers::LogSyncThreads;
 use super::worker_threads::watchdog::Watchdog;
 use super::world::{RealMachine, RealWorld};
 use crate::clock;
@@ -63,7 +63,7 @@ pub struct PreparedStore {
     /// What services and frontends share.
     pub running: Arc<RunningNode>,
     worker: Worker,
-    inbox: Inbox,
+    inbox: MailboxReceiver,
     watchdog: Watchdog,
     /// The threads of the Redis frontend.
     frontends: Vec<Arc<PollRegistrar>>,
@@ -234,7 +234,7 @@ fn assemble(
 /// The sequencer has a thread of its own, because batches run scripts.
 fn start_sequencer(
     node: Arc<Node>,
-    stores: Arc<NodeStores>,
+    stores: Arc<NodeStoreSender>,
     mail: Receiver<SequencerMail>,
 ) -> std::io::Result<()> {
     let (mailbox, mut first) = (stores.sequencer.clone(), None);
@@ -260,15 +260,16 @@ fn open(
     reserve: u64,
 ) -> anyhow::Result<OpenedStore> {
     let ballast = Ballast::of(membership.path(), reserve);
-    let balanced = disk::free_bytes(membership.path()).and_then(|f| ballast.balance(f, reserve));
+    let balanced =
+        disk_space::free_bytes(membership.path()).and_then(|f| ballast.balance(f, reserve));
     if let Err(error) = balanced {
         tracing::warn!(%error, "no room can be kept for deletions");
     }
-    let opened = storage::open(membership, memory)?;
+    let opened = open_store::open(membership, memory)?;
     let path = membership.path().to_path_buf();
     // Indexes stop growing well before the disk counts as full.
     opened.search.indexes.limit_disk(move |bytes| {
-        disk::free_bytes(&path).is_ok_and(|free| free.saturating_sub(bytes) / 2 >= reserve)
+        disk_space::free_bytes(&path).is_ok_and(|free| free.saturating_sub(bytes) / 2 >= reserve)
     });
     Ok(opened)
 }
@@ -277,7 +278,7 @@ fn open(
 fn post_office(
     memory: &MemoryBudgets,
     metrics: &Arc<Metrics>,
-) -> anyhow::Result<(PolledSockets, Arc<Mailbox>, Inbox)> {
+) -> anyhow::Result<(PolledSockets, Arc<Mailbox>, MailboxReceiver)> {
     let ports = PolledSockets::new().context("the worker's epoll")?;
     let limits = MailboxLimits {
         request_bytes_max: usize::try_from(memory.requests)?,
@@ -289,7 +290,7 @@ fn post_office(
 
 /// Starts what tells this node's clients of messages, and of written keys.
 fn publish(
-    stores: &Arc<NodeStores>,
+    stores: &Arc<NodeStoreSender>,
     node: &Node,
 ) -> anyhow::Result<(Arc<PubSubHub>, InboundPubSub)> {
     let hub = Arc::<PubSubHub>::default();
@@ -314,9 +315,9 @@ struct Transports {
     /// What arrives for the sequencer.
     sequencer_mail: Receiver<SequencerMail>,
     /// Of the worker and the process's own calls.
-    stores: Arc<NodeStores>,
+    stores: Arc<NodeStoreSender>,
     /// Of heartbeats.
-    reports: Arc<NodeStores>,
+    reports: Arc<NodeStoreSender>,
     /// One for each thread of the Redis frontend, which reads its answers itself.
     places: Vec<ThreadResources>,
 }
@@ -344,7 +345,7 @@ fn transports(
     let reports = PolledSockets::new().context("the heartbeats' epoll")?;
     let readers = [worker, &reports].into_iter().chain(&ports);
     let readers = readers.map(|ports| ports.entrance().clone()).collect();
-    let memory = MemoryWatch::new();
+    let memory = MemoryMonitor::new();
     let safety = memory.clone();
     rangekv_model::memory::set_safety(move |bytes| safety.is_safe(bytes as u64));
     let budget = memory.clone();
@@ -364,14 +365,14 @@ fn transports(
     let machine = Arc::new(RealMachine {
         mailbox: mailbox.clone(),
         transport: transport.clone(),
-        disk: DiskWatch::new(membership.path()).context("the free space of the disk")?,
+        disk: DiskSpaceMonitor::new(membership.path()).context("the free space of the disk")?,
         cpu: Default::default(),
         backup_pages: RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox.clone()),
         data_dir: membership.path().into(),
         tracer: tracer.transpose()?,
     });
     let (sequencer, sequencer_mail) = unbounded();
-    let stores = NodeStores {
+    let stores = NodeStoreSender {
         me,
         sequencer: SequencerMailbox::new(move |mail| sequencer.send(mail).is_ok()),
         memory,
@@ -392,7 +393,7 @@ fn transports(
     read_reports(reports).context("the thread that reads the answers to heartbeats")?;
     let by = |way| {
         let stores = stores.clone();
-        Arc::new(NodeStores { way, ..stores })
+        Arc::new(NodeStoreSender { way, ..stores })
     };
     let place = |(number, ports)| ThreadResources {
         stores: by(FRONTENDS + number),

@@ -6,7 +6,7 @@
 use crate::engine::Snapshot;
 use crate::meta;
 use bytes::Bytes;
-use rangekv_model::keyspace::{STREAM_TAG, TABLE_TAG};
+use rangekv_model::hashed_spans::{STREAM_TAG, TABLE_TAG};
 use rangekv_model::slots;
 use rangekv_model::statistics::{RecordCounts, RecordSummary};
 use std::collections::BTreeMap;
@@ -83,7 +83,7 @@ pub(super) fn clip(id: u64, start: &Bytes, end: &Bytes) -> (Bytes, Bytes) {
 
 /// Whether a bucket's counts and index entries can be relied on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Accuracy {
+pub(super) enum CountAccuracy {
     Exact,
     Estimated,
     /// Estimated, and exact when the running recount ends.
@@ -92,7 +92,7 @@ pub(super) enum Accuracy {
 
 /// A key that was written while its old record was on disk only. The counts still include that record.
 #[derive(Clone)]
-pub(super) struct DeferredKey {
+pub(super) struct UncountedWrite {
     /// Has the old record.
     pub before: Snapshot,
     /// Of the present record.
@@ -100,24 +100,24 @@ pub(super) struct DeferredKey {
 }
 
 #[derive(Clone)]
-pub(super) struct Bucket {
+pub(super) struct PrefixStats {
     pub counts: RecordCounts,
-    pub accuracy: Accuracy,
+    pub accuracy: CountAccuracy,
     /// No record is due before this time, ms since the Unix epoch.
     pub due_ms: u64,
     /// Some of its records may have a [stored summary](super::summaries).
     pub has_summaries: bool,
-    pub deferred: BTreeMap<Bytes, Box<DeferredKey>>,
+    pub deferred: BTreeMap<Bytes, Box<UncountedWrite>>,
 }
 
-impl Bucket {
-    pub fn new(is_exact: bool) -> Bucket {
-        Bucket {
+impl PrefixStats {
+    pub fn new(is_exact: bool) -> PrefixStats {
+        PrefixStats {
             counts: RecordCounts::default(),
             accuracy: if is_exact {
-                Accuracy::Exact
+                CountAccuracy::Exact
             } else {
-                Accuracy::Estimated
+                CountAccuracy::Estimated
             },
             due_ms: u64::MAX,
             has_summaries: false,
@@ -127,35 +127,35 @@ impl Bucket {
 
     /// Whether `counts` is right as it stands.
     pub fn is_settled(&self) -> bool {
-        self.accuracy == Accuracy::Exact && self.deferred.is_empty()
+        self.accuracy == CountAccuracy::Exact && self.deferred.is_empty()
     }
 
     /// Leaves it to a recount, and releases its snapshots.
     pub fn invalidate(&mut self) {
-        self.accuracy = Accuracy::Estimated;
+        self.accuracy = CountAccuracy::Estimated;
         self.deferred.clear();
     }
 }
 
 #[derive(Clone, Default)]
-pub(super) struct BucketTable {
+pub(super) struct PrefixStatsTable {
     /// A write beside a snapshot copies only the groups that it changes.
-    groups: BTreeMap<u64, Arc<BTreeMap<u64, Bucket>>>,
+    groups: BTreeMap<u64, Arc<BTreeMap<u64, PrefixStats>>>,
     /// A bucket below this id has no records unless it is listed.
     pub listed_until: u64,
 }
 
-impl BucketTable {
-    pub fn get(&self, id: u64) -> Option<&Bucket> {
+impl PrefixStatsTable {
+    pub fn get(&self, id: u64) -> Option<&PrefixStats> {
         self.groups.get(&group_of(id))?.get(&id)
     }
 
     /// Lists the bucket if need be.
-    pub fn entry(&mut self, id: u64) -> &mut Bucket {
+    pub fn entry(&mut self, id: u64) -> &mut PrefixStats {
         let group = Arc::make_mut(self.groups.entry(group_of(id)).or_default());
         group
             .entry(id)
-            .or_insert_with(|| Bucket::new(id < self.listed_until))
+            .or_insert_with(|| PrefixStats::new(id < self.listed_until))
     }
 
     pub fn remove(&mut self, id: u64) {
@@ -167,7 +167,7 @@ impl BucketTable {
         }
     }
 
-    pub fn range(&self, ids: Range<u64>) -> impl Iterator<Item = (u64, &Bucket)> {
+    pub fn range(&self, ids: Range<u64>) -> impl Iterator<Item = (u64, &PrefixStats)> {
         let ids = ids.start..ids.end.max(ids.start);
         let groups = self.groups.range(group_of(ids.start)..ids.end);
         groups

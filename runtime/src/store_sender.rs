@@ -1,10 +1,10 @@
 //! The way from this process's callers to any store: the local worker's mailbox, or a link.
 
 use super::fair_share::WorkOwner;
-use super::memory::MemoryWatch;
+use super::memory::MemoryMonitor;
 use super::transport::{LinkIndex, Transport};
-use super::worker_threads::disk_reads::DiskWaits;
-use super::worker_threads::evaluations::EvaluationPool;
+use super::worker_threads::disk_reads::DiskWaitTime;
+use super::worker_threads::evaluation_pool::EvaluationPool;
 use super::worker_threads::mailbox::Mailbox;
 use crate::clock;
 use bytes::Bytes;
@@ -15,9 +15,9 @@ use rangekv_node::sequencer::SequencerMailbox;
 use rangekv_proto::internal::{reads::Read, Reads, ReadsReply};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
-    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId, UserTag,
+    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId, UserNameHash,
 };
-use rangekv_router::stores::{OutgoingCall, Stores};
+use rangekv_router::stores::{OutgoingCall, StoreSender};
 use rangekv_router::txn::snapshot_read;
 use rangekv_store::event::{is_refusable, ClockReading};
 use rangekv_store::prefetch::PrefetchRequest;
@@ -25,9 +25,9 @@ use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::{PeerLiveness, StoreShared};
 use std::sync::Arc;
 
-/// [`Stores`] of a running store, for one thread of the Redis frontend, for its heartbeats, or for everybody else.
+/// [`StoreSender`] of a running store, for one thread of the Redis frontend, for its heartbeats, or for everybody else.
 #[derive(Clone)]
-pub struct NodeStores {
+pub struct NodeStoreSender {
     pub me: StoreId,
     /// By which links requests go.
     pub way: LinkIndex,
@@ -38,11 +38,11 @@ pub struct NodeStores {
     /// Reads without the worker.
     pub reader: LocalReader,
     /// Whether such reads must keep off the disk.
-    pub disk_waits: Arc<DiskWaits>,
+    pub disk_waits: Arc<DiskWaitTime>,
     /// What the worker publishes.
     pub shared: Arc<StoreShared>,
     /// Whether requests can be taken at all.
-    pub memory: Arc<MemoryWatch>,
+    pub memory: Arc<MemoryMonitor>,
     /// Heartbeats are answered here, not by the worker.
     pub placement: Arc<PlacementServer>,
     pub heartbeat_trigger: Arc<HeartbeatTrigger>,
@@ -52,7 +52,7 @@ pub struct NodeStores {
     pub sequencer: SequencerMailbox,
 }
 
-impl Stores for NodeStores {
+impl StoreSender for NodeStoreSender {
     fn local(&self) -> StoreId {
         self.me
     }
@@ -140,7 +140,7 @@ impl Stores for NodeStores {
         reply
     }
 
-    fn offload(&self, user: UserTag, job: Box<dyn FnOnce() + Send>) {
+    fn offload(&self, user: UserNameHash, job: Box<dyn FnOnce() + Send>) {
         self.evaluations.submit(WorkOwner::uncancellable(user), job);
     }
 
@@ -165,7 +165,7 @@ impl Stores for NodeStores {
     }
 }
 
-impl NodeStores {
+impl NodeStoreSender {
     /// Microseconds since the Unix epoch. What `EXPIREAT` is given by this clock expires when it shows that.
     pub fn unix_micros(&self) -> u64 {
         let now = clock::now();

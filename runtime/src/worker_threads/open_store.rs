@@ -5,21 +5,21 @@ use crate::clock;
 use crate::memory::MemoryBudgets;
 use crate::search::SearchService;
 use anyhow::Context;
-use rangekv_backup::closed_scopes::{ClosedScopes, GuardedRedis};
-use rangekv_backup::load::LoadModel;
+use rangekv_backup::closed_scopes::{ClosedScopes, ScopeGuardedRedis};
+use rangekv_backup::load::BulkLoadModel;
 use rangekv_model::eval::Evaluator;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
 use rangekv_node::create_initial_ranges;
 use rangekv_node::eviction::EvictionState;
 use rangekv_node::identity::membership::Membership;
-use rangekv_node::identity::replacement::Replacement;
-use rangekv_node::placement::writes::NotifyingPlacementModel;
+use rangekv_node::identity::replacement::ReplacementRecord;
+use rangekv_node::placement::notifying_model::NotifyingPlacementModel;
 use rangekv_proto::{EvaluatorId, StoreId};
 use rangekv_store::config::{Config, ElectionTimeoutSource};
 use rangekv_store::engine::record_cache::CachedEngine;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
-use rangekv_store::engine::statistics::{RecentWrites, StatisticsEngine};
+use rangekv_store::engine::statistics::{StatisticsEngine, SummaryCache};
 use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::inspection::inspect;
@@ -79,7 +79,7 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
     };
     let rocks = Arc::new(RocksEngine::open(&state, &config)?);
     let shared = Arc::new(StoreShared::default());
-    let recent = RecentWrites::new(usize::try_from(recent_bytes)?, rand::random());
+    let recent = SummaryCache::new(usize::try_from(recent_bytes)?, rand::random());
     let statistics = Arc::new(StatisticsEngine::open(rocks, &RedisModel).with_cache(recent));
     let engine = with_write_buffer(statistics.clone())?;
     let engine: Arc<dyn StateEngine> =
@@ -100,12 +100,12 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
     let search = SearchService::new(journals, directory, usize::try_from(memory.search)?);
     let eviction = EvictionState::new(memory.cache / 6);
     let placement = Arc::new(NotifyingPlacementModel(placement_writes.clone()));
-    let redis = Arc::new(GuardedRedis(closed.clone(), Some(eviction.clone())));
+    let redis = Arc::new(ScopeGuardedRedis(closed.clone(), Some(eviction.clone())));
     let evaluators = Evaluators::new([
         (EvaluatorId::PLACEMENT, placement as Arc<dyn Evaluator>),
         (EvaluatorId::REDIS, redis),
         (EvaluatorId::DYNAMO, Arc::new(DynamoModel)),
-        (EvaluatorId::LOAD, Arc::new(LoadModel(closed.clone()))),
+        (EvaluatorId::LOAD, Arc::new(BulkLoadModel(closed.clone()))),
         (EvaluatorId::SEARCH, Arc::new(search.model(closed.clone()))),
     ]);
     shared.raise_cluster_version(membership.versions().cluster);
@@ -128,7 +128,7 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
         evaluators.clone(),
         clock::now(),
     )?;
-    membership.with_data(|data| Replacement::forget(&*data.files))?;
+    membership.with_data(|data| ReplacementRecord::forget(&*data.files))?;
     let is_new = create_initial_ranges(&mut worker, membership, &shared, clock::now)?;
     // Last, because a start that finds damage may set the files aside (files-stay-in-place).
     directory_watch::start(pins, membership).context("watching the data directory")?;

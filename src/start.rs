@@ -3,7 +3,7 @@
 use super::process::{run, ShutdownMode};
 use rangekv_cli::terminal::exit_code;
 use rangekv_router_redis::server::THREADS as REDIS_THREADS;
-use rangekv_runtime::log::{log, LogFiles, LogFormat};
+use rangekv_runtime::log::{log, LogFormat, StdioLogFiles};
 use rangekv_runtime::memory::disable_huge_pages;
 use rangekv_runtime::options::{NodeOptions, ENDS_WITH_PARENT};
 use rangekv_runtime::snapshots::receive::THREADS as SNAPSHOT_THREADS;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 const IO_THREADS: &str = "io";
 
 /// Runs a node until SIGTERM or SIGINT. A second signal skips moving leaders away. SIGHUP reopens the log; with
-/// `--secure`, [`Watch`](rangekv_runtime::secure::watch::Watch) hears it as well.
+/// `--secure`, [`Watch`](rangekv_runtime::secure::reload::Watch) hears it as well.
 pub fn start(options: NodeOptions, log_format: LogFormat) -> ExitCode {
     log(log_format);
     end_with_panics_of_threads();
@@ -65,7 +65,7 @@ fn block_on(options: NodeOptions) -> anyhow::Result<()> {
     runtime.block_on(async {
         let mut term = signal(SignalKind::terminate())?;
         let mut int = signal(SignalKind::interrupt())?;
-        let (mut hangup, files) = (signal(SignalKind::hangup())?, LogFiles::find());
+        let (mut hangup, files) = (signal(SignalKind::hangup())?, StdioLogFiles::find());
         tokio::spawn(async move {
             while hangup.recv().await.is_some() {
                 tokio::task::block_in_place(|| files.reopen());

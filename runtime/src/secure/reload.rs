@@ -3,11 +3,11 @@
 //! At the start, any fault in the files ends the process. Later, a fault is logged and harms nothing else: the node
 //! keeps its certificates until the new ones are whole, and a faulty token does not keep a removed one valid.
 
-use super::access::{AccessControl, Tokens};
+use super::access::{AccessControl, AuthTokenTable};
 use super::dir::{stem, PemFiles, SecureDir, REVOKED, TOKEN};
 use super::SecureOptions;
 use anyhow::{anyhow, bail, ensure, Context, Error};
-use rangekv_net::tls::{Certificates, Principal, Role, Tls};
+use rangekv_net::tls::{Certificates, Principal, Role, TlsContext};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{signal, SignalKind};
@@ -23,7 +23,7 @@ const TOKEN_BYTES_MIN: usize = 20;
 pub struct CredentialWatcher {
     /// What the files say.
     pub access: Arc<AccessControl>,
-    tls: Arc<Tls>,
+    tls: Arc<TlsContext>,
     dir: SecureDir,
     me: Principal,
     /// The files of the certificates in use.
@@ -34,7 +34,7 @@ impl CredentialWatcher {
     /// Reads the files of the node `me`.
     pub fn open(options: &SecureOptions, me: Principal) -> anyhow::Result<Self> {
         let pem = options.dir.pem(Some(&stem(&me)))?;
-        let tls = Tls::new(certificates_of(&me, &pem)?, options.allow_plain);
+        let tls = TlsContext::new(certificates_of(&me, &pem)?, options.allow_plain);
         let access = Arc::new(AccessControl {
             tls: Some(tls.clone()),
             public: options.public.clone(),
@@ -109,7 +109,7 @@ impl CredentialWatcher {
     }
 
     fn read_tokens(&self, faults: &mut Vec<Error>) -> anyhow::Result<()> {
-        let mut tokens = Tokens::default();
+        let mut tokens = AuthTokenTable::default();
         for file in self.dir.list(TOKEN)? {
             let added = self.read_token(&file, &mut tokens);
             let path = || self.dir.path(&file).display().to_string();
@@ -119,7 +119,7 @@ impl CredentialWatcher {
         Ok(())
     }
 
-    fn read_token(&self, file: &str, tokens: &mut Tokens) -> anyhow::Result<()> {
+    fn read_token(&self, file: &str, tokens: &mut AuthTokenTable) -> anyhow::Result<()> {
         let (role, name) = file[TOKEN.len()..]
             .split_once('.')
             .context("expected the name token.ROLE.NAME")?;

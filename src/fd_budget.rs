@@ -1,7 +1,7 @@
 //! Divides the system's limit of open files between storage, the ports, and all else (connections-have-a-budget).
 
 use rangekv_frontend::http::server::STATUS_CONNECTIONS_MAX;
-use rangekv_net::acceptor::budget::ConnectionQuota;
+use rangekv_net::acceptor::fd_budget::ConnectionQuota;
 use rangekv_store::engine::rocks::open_files_max;
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
@@ -10,7 +10,7 @@ const FILES_MAX: u64 = 1 << 20;
 
 /// The connections that the ports may have at the same time.
 #[derive(Clone, Copy, Debug)]
-pub struct DescriptorBudget {
+pub struct FdBudget {
     /// Redis, DynamoDB and KV together, with the links of other stores.
     pub clients: usize,
     /// See [`ConnectionQuota::shared`].
@@ -21,7 +21,7 @@ pub struct DescriptorBudget {
     pub status: usize,
 }
 
-impl DescriptorBudget {
+impl FdBudget {
     /// Raises the limit as far as the system allows, and divides it.
     pub fn of_this_process() -> Self {
         let limit = getrlimit(Resource::Nofile);
@@ -48,7 +48,7 @@ impl DescriptorBudget {
         let status = (files / 32).clamp(1, STATUS_CONNECTIONS_MAX);
         let margin = (files / 64).clamp(1, 128);
         let kept = tables + others + grpc + status + ConnectionQuota::MARGINS * margin;
-        DescriptorBudget {
+        FdBudget {
             clients: files.saturating_sub(kept).max(1),
             margin,
             grpc,
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn clients_leave_files_for_others() {
-        let clients = [256, 1024, 2048, 65_536].map(|files| DescriptorBudget::of(files).clients);
+        let clients = [256, 1024, 2048, 65_536].map(|files| FdBudget::of(files).clients);
         assert_eq!(clients, [52, 464, 928, 44_928]);
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::options::NodeOptions;
 use crate::running_node::RunningNode;
-use crate::worker_threads::disk::free_bytes;
+use crate::worker_threads::disk_space::free_bytes;
 use parking_lot::Mutex;
 use rangekv_node::admin::wire::JobProgress;
 use serde_json::Value as Json;

@@ -1,12 +1,16 @@
 //! Commands that prove leadership, or that everything before them is applied.
 
-use crate::replica::{Replica, ReplicaContext, Waiter};
+use crate::replica::{ReceivedRequest, Replica, ReplicaContext};
 use prost::Message as _;
 use rangekv_proto::internal::AdminReply;
 
 impl Replica {
     /// Proposes an empty entry, answered when it is applied.
-    pub(super) fn propose_barrier(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter) {
+    pub(super) fn propose_barrier(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        waiter: ReceivedRequest,
+    ) {
         match self.propose(ctx, |raw| raw.propose(Vec::new(), Vec::new())) {
             // If the entry is lost, the client can simply ask again.
             Some(index) => self.reply_at(ctx, index, waiter, self.admin_reply(index), false),
@@ -18,7 +22,7 @@ impl Replica {
     pub(super) fn verify_leader(
         &mut self,
         ctx: &ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         confirmed: bool,
     ) {
         if confirmed || self.lease_valid(ctx.now) {

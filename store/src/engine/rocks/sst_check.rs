@@ -28,8 +28,8 @@ pub(super) fn check_sizes(dir: &Path, db: &DB) -> Result<(), OpenError> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::file_shrinker::files_by_age;
     use super::super::read_local_records;
-    use super::super::shrink::files_by_age;
     use super::*;
 
     #[test]

@@ -26,7 +26,7 @@ const LOG_SHARE: u64 = 8;
 
 /// The latest metrics.
 #[derive(Default)]
-pub struct DiskWatch {
+pub struct DiskSpaceMonitor {
     path: PathBuf,
     free_bytes: AtomicU64,
     used_bytes: AtomicU64,
@@ -36,14 +36,14 @@ pub struct DiskWatch {
     staging: Arc<()>,
 }
 
-impl DiskWatch {
+impl DiskSpaceMonitor {
     /// Looks once.
     pub fn new(path: &Path) -> std::io::Result<Arc<Self>> {
-        let watch = DiskWatch {
+        let watch = DiskSpaceMonitor {
             path: path.to_path_buf(),
             free_bytes: AtomicU64::new(free_bytes(path)?),
             used_bytes: AtomicU64::new(directory_bytes(path)),
-            ..DiskWatch::default()
+            ..DiskSpaceMonitor::default()
         };
         Ok(Arc::new(watch))
     }
@@ -259,6 +259,6 @@ mod tests {
         std::fs::write(dir.path().join("log/1"), [0; 1000]).unwrap();
         std::fs::write(dir.path().join("IDENTITY"), [0; 10]).unwrap();
         assert_eq!(directory_bytes(dir.path()), 1010);
-        assert!(DiskWatch::new(dir.path()).unwrap().free_bytes() > 0);
+        assert!(DiskSpaceMonitor::new(dir.path()).unwrap().free_bytes() > 0);
     }
 }

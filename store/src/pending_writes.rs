@@ -18,12 +18,12 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
-struct IndexedWrite {
+struct UnappliedWrite {
     index: u64,
     value: Option<Bytes>,
 }
 
-impl Borrow<Option<Bytes>> for IndexedWrite {
+impl Borrow<Option<Bytes>> for UnappliedWrite {
     fn borrow(&self) -> &Option<Bytes> {
         &self.value
     }
@@ -32,7 +32,7 @@ impl Borrow<Option<Bytes>> for IndexedWrite {
 /// The writes that a leader has evaluated and not yet applied.
 #[derive(Clone, Debug, Default)]
 pub struct PendingWrites {
-    proposed: BTreeMap<Bytes, IndexedWrite>,
+    proposed: BTreeMap<Bytes, UnappliedWrite>,
     proposed_bytes: usize,
     batch: Writes,
     batch_bytes: usize,
@@ -87,7 +87,7 @@ impl PendingWrites {
             self.proposed_bytes += record_bytes(&key, &value);
             if let Some(old) = self
                 .proposed
-                .insert(key.clone(), IndexedWrite { index, value })
+                .insert(key.clone(), UnappliedWrite { index, value })
             {
                 assert!(
                     old.index < index,
@@ -182,7 +182,7 @@ impl<W: Borrow<Option<Bytes>>> View for LayeredView<'_, W> {
 /// The batch over the pending writes over the applied state.
 pub struct PendingWritesView<'a> {
     batch: &'a Writes,
-    proposed: LayeredView<'a, IndexedWrite>,
+    proposed: LayeredView<'a, UnappliedWrite>,
 }
 
 impl View for PendingWritesView<'_> {

@@ -11,11 +11,11 @@ use crate::engine::StateEngine;
 use crate::event::ClockReading;
 use crate::measure::activity::ServedCommands;
 use crate::measure::load::FirstKeyView;
-use crate::shared::{RangeCell, StoreShared};
+use crate::shared::{SharedRangeState, StoreShared};
 use crate::sync::AtomicU64;
 use crate::worker::Evaluators;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, KeyLookupCounts, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, KeyLookupCounts, Txn};
 use rangekv_model::memory::briefly;
 use rangekv_model::time_budget::used_ns;
 use rangekv_proto::internal::{Reads, ReadsReply};
@@ -41,7 +41,7 @@ pub struct LocalReader {
 
 /// A result that is not yet validated.
 pub struct PendingRead {
-    cell: Arc<RangeCell>,
+    cell: Arc<SharedRangeState>,
     generation: u64,
     reply: Bytes,
     lookups: KeyLookupCounts,
@@ -132,8 +132,13 @@ impl LocalReader {
         (range, version): (RangeId, u64),
         evaluator: EvaluatorId,
         now: ClockReading,
-        read: impl Fn(&Context<'_>, &dyn Evaluator, &ConsistentView<'_>, &RangeCell) -> Option<T>,
-    ) -> Option<(Arc<RangeCell>, u64, T)> {
+        read: impl Fn(
+            &EvalContext<'_>,
+            &dyn Evaluator,
+            &ConsistentView<'_>,
+            &SharedRangeState,
+        ) -> Option<T>,
+    ) -> Option<(Arc<SharedRangeState>, u64, T)> {
         let cell = self.shared.cell(range)?;
         let generation = cell.generation();
         if cell.version() != version || now.mono_ns >= cell.lease_until_ns() {
@@ -142,7 +147,7 @@ impl LocalReader {
         let model = &**self.evaluators.get(evaluator)?;
         let route = cell.route()?;
         let now_ms = self.shared.time_ms(now);
-        let context = Context {
+        let context = EvalContext {
             now_ms,
             // A read creates no versions. Commands that write go to the worker.
             uncertainty_ms: 0,
@@ -171,11 +176,11 @@ impl LocalReader {
 
 /// Returns the reply, whether the command has only read, and its lookups; `None` if the evaluation was given up.
 fn evaluate(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     command: &Bytes,
     model: &dyn Evaluator,
     view: &ConsistentView<'_>,
-    cell: &RangeCell,
+    cell: &SharedRangeState,
     shared: &StoreShared,
 ) -> Option<(Bytes, bool, KeyLookupCounts)> {
     let (first, subscriptions) = (FirstKeyView::of(view), shared.subscriptions());

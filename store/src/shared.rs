@@ -1,6 +1,6 @@
 //! State that a worker publishes to threads that read without asking it.
 //!
-//! There is one [`RangeCell`] per range: a generation, a lease, the epoch version. A reader reads
+//! There is one [`SharedRangeState`] per range: a generation, a lease, the epoch version. A reader reads
 //! the state between two checks of the cell (read-then-validate, see [`crate::reader`]).
 //!
 //! Invariant lease-ends-first (I8): the worker clears a lease *before* any message leaves that may end it.
@@ -8,15 +8,15 @@
 use crate::clocks;
 use crate::consistent_read::SeqlockTable;
 use crate::event::ClockReading;
-use crate::journal::OpenJournals;
+use crate::journal::KeyJournals;
 use crate::measure::load::RequestSamples;
-use crate::measure::meter::TransactionCounters;
+use crate::measure::meter::MultiKeyCounters;
 use crate::metrics::Metrics;
 use crate::notices::WriteNotifier;
 use crate::sync::{AtomicI64, AtomicU32, AtomicU64, RwLock};
-use crate::write_observer::ObserverSlot;
+use crate::write_observer::WriteObserverSlot;
 use rangekv_model::eval::KeyLookupCounts;
-use rangekv_model::footprint::Footprint;
+use rangekv_model::footprint::KeyFootprint;
 use rangekv_proto::{
     ClusterVersion, LeaderHint, RangeDescriptor, RangeId, ReplicaId, Route, StoreId,
 };
@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 
 /// One range's published state.
 #[derive(Debug, Default)]
-pub struct RangeCell {
+pub struct SharedRangeState {
     /// Changes whenever an earlier read may no longer be valid.
     generation: AtomicU64,
     /// Monotonic ns until which local reads are linearizable; 0 = no lease.
@@ -48,7 +48,7 @@ pub struct RangeCell {
     /// Keys of sampled requests.
     pub samples: RequestSamples,
     /// Counts the requests on several keys.
-    pub transactions: TransactionCounters,
+    pub transactions: MultiKeyCounters,
     /// Reads served on the callers' own threads since the start.
     pub local_reads: AtomicU64,
     /// Lookups of these local reads.
@@ -62,7 +62,7 @@ pub struct RangeCell {
     pub writes: AtomicU64,
 }
 
-impl RangeCell {
+impl SharedRangeState {
     /// A read was served on its caller's own thread.
     pub fn read_locally(&self, lookups: KeyLookupCounts) {
         self.local_reads.fetch_add(1, Ordering::Relaxed);
@@ -79,7 +79,7 @@ impl RangeCell {
 
     /// A command has used the keys of `footprint` in so many steps. Nothing is counted for a single key.
     #[inline]
-    pub fn count_keys(&self, footprint: Footprint, steps: u64, writes: bool) {
+    pub fn count_keys(&self, footprint: KeyFootprint, steps: u64, writes: bool) {
         let counters = &self.transactions;
         counters.command(footprint, steps, writes, &self.samples);
     }
@@ -212,7 +212,7 @@ pub enum PeerLiveness {
 pub struct StoreShared {
     /// [`Config::boot_id`](crate::config::Config::boot_id), before any range has a lease.
     pub boot_id: AtomicU64,
-    cells: RwLock<BTreeMap<RangeId, Arc<RangeCell>>>,
+    cells: RwLock<BTreeMap<RangeId, Arc<SharedRangeState>>>,
     /// Changes with every change of a route.
     routes_generation: Arc<AtomicU64>,
     /// Local reads of replicas that are gone.
@@ -229,11 +229,11 @@ pub struct StoreShared {
     /// Stores to which no range but range 1 sends Raft messages. So they get neither data nor votes.
     pub fenced: Arc<RwLock<Vec<StoreId>>>,
     /// Sees the writes that replicas apply.
-    pub observer: ObserverSlot,
+    pub observer: WriteObserverSlot,
     /// The states of replicas that are being compared.
-    pub checksums: crate::checksum::ChecksumPins,
+    pub checksums: crate::checksum::ChecksumSnapshots,
     /// The spans whose written lock keys somebody follows.
-    pub journals: OpenJournals,
+    pub journals: KeyJournals,
     /// Show readers that the worker has written in between.
     pub marks: Arc<SeqlockTable>,
     /// Counters and measurements of the store.
@@ -251,14 +251,14 @@ impl StoreShared {
     }
 
     /// The cell of `range`, if this store has a replica of it.
-    pub fn cell(&self, range: RangeId) -> Option<Arc<RangeCell>> {
+    pub fn cell(&self, range: RangeId) -> Option<Arc<SharedRangeState>> {
         self.cells.read().get(&range).cloned()
     }
 
     /// The cell of `range`. Creates it if there is none.
-    pub fn cell_or_insert(&self, range: RangeId) -> Arc<RangeCell> {
+    pub fn cell_or_insert(&self, range: RangeId) -> Arc<SharedRangeState> {
         let fresh = || {
-            Arc::new(RangeCell {
+            Arc::new(SharedRangeState {
                 routes_generation: self.routes_generation.clone(),
                 changes: self.marks.changes.clone(),
                 fenced: self.fenced.clone(),

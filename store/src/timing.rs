@@ -11,17 +11,17 @@ const SPREAD_NS: u64 = 3_000_000_000;
 
 /// The times of one store, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
+pub struct RaftTiming {
     /// A leader or a store that is silent for so long is taken for lost.
     pub timeout: usize,
     /// The timeout that others may have. Heartbeats, keepalives and promises go by it.
     pub shortest: usize,
 }
 
-impl Timing {
+impl RaftTiming {
     /// All stores have this timeout.
-    pub fn steady(ticks: usize) -> Timing {
-        Timing {
+    pub fn steady(ticks: usize) -> RaftTiming {
+        RaftTiming {
             timeout: ticks,
             shortest: ticks,
         }
@@ -30,24 +30,24 @@ impl Timing {
 
 /// The setting, and its earlier values that others may still have.
 #[derive(Debug, Default)]
-pub(crate) struct TimeoutChanges {
+pub(crate) struct ElectionTimeouts {
     /// The newest value, ticks; `None` = none was heard of.
     wanted: Option<usize>,
     changed_ns: u64,
 }
 
-impl TimeoutChanges {
+impl ElectionTimeouts {
     /// The setting is `ticks` from now on.
     pub fn hear(&mut self, ticks: usize, now_ns: u64) {
         (self.wanted, self.changed_ns) = (Some(ticks), now_ns);
     }
 
     /// The timing that follows `present`.
-    pub fn next(&self, present: Timing, now_ns: u64) -> Timing {
+    pub fn next(&self, present: RaftTiming, now_ns: u64) -> RaftTiming {
         match self.wanted {
             None => present,
-            Some(ticks) if now_ns >= self.changed_ns + SPREAD_NS => Timing::steady(ticks),
-            Some(ticks) => Timing {
+            Some(ticks) if now_ns >= self.changed_ns + SPREAD_NS => RaftTiming::steady(ticks),
+            Some(ticks) => RaftTiming {
                 timeout: present.timeout.max(ticks),
                 shortest: present.shortest.min(ticks),
             },
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn a_store_waits_long_and_sends_often_until_all_have_heard() {
-        let (mut changes, mut timing) = (TimeoutChanges::default(), Timing::steady(20));
+        let (mut changes, mut timing) = (ElectionTimeouts::default(), RaftTiming::steady(20));
         for (now_ns, heard, timeout, shortest) in [
             (0, None, 20, 20),
             (1, Some(3), 20, 3),
@@ -73,7 +73,7 @@ mod tests {
                 .into_iter()
                 .for_each(|ticks| changes.hear(ticks, now_ns));
             timing = changes.next(timing, now_ns);
-            assert_eq!(timing, Timing { timeout, shortest }, "at {now_ns}");
+            assert_eq!(timing, RaftTiming { timeout, shortest }, "at {now_ns}");
         }
     }
 }

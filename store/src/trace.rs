@@ -1,7 +1,7 @@
 //! Timings of traced requests and of elections, for the driver.
 //!
 //! A request is traced if it carries a [`TraceMark`]. The worker measures the stages of writes for all requests
-//! ([`crate::metrics::WriteStages`]). Here the same moments are kept for single requests, and leave with the round's
+//! ([`crate::metrics::WriteStageTimes`]). Here the same moments are kept for single requests, and leave with the round's
 //! [`Outbox`]. They decide nothing. If no request is traced, each place that would note a moment only checks an empty
 //! list.
 
@@ -51,7 +51,7 @@ impl RequestTimings {
 
 /// An election that a replica of this store has won.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Election {
+pub struct ElectionTrace {
     /// The replica's range.
     pub range: RangeId,
     /// The term that the replica won.
@@ -63,10 +63,10 @@ pub struct Election {
 
 /// The traced requests that a worker is handling.
 #[derive(Default)]
-pub struct Traces {
+pub struct RequestTraces {
     open: Vec<TraceInProgress>,
     done: Vec<RequestTimings>,
-    elections: Vec<Election>,
+    elections: Vec<ElectionTrace>,
 }
 
 #[derive(Default)]
@@ -80,7 +80,7 @@ struct TraceInProgress {
     durable_ns: Option<u64>,
 }
 
-impl Traces {
+impl RequestTraces {
     /// A request has arrived: at the mailbox at `arrived_ns` (0 = not recorded), at the worker at
     /// `taken_ns`.
     pub(crate) fn begin(
@@ -206,13 +206,13 @@ impl Traces {
     }
 
     /// Another worker goes on with the requests of `range`.
-    pub(crate) fn hand_over(&mut self, range: RangeId, to: &mut Traces) {
+    pub(crate) fn hand_over(&mut self, range: RangeId, to: &mut RequestTraces) {
         let of_range = self.open.extract_if(.., |o| o.traced.range == range);
         to.open.extend(of_range);
     }
 
     /// A replica has won an election.
-    pub(crate) fn elected(&mut self, election: Election) {
+    pub(crate) fn elected(&mut self, election: ElectionTrace) {
         self.elections.push(election);
     }
 
@@ -231,7 +231,7 @@ mod tests {
     const B: TraceMark = TraceMark(8);
     const RANGE: RangeId = RangeId(3);
 
-    fn done(traces: &mut Traces) -> Vec<RequestTimings> {
+    fn done(traces: &mut RequestTraces) -> Vec<RequestTimings> {
         let mut out = Outbox::default();
         traces.take_done(&mut out);
         out.traced
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_write_has_all_stages_and_a_read_the_first_two() {
-        let mut traces = Traces::default();
+        let mut traces = RequestTraces::default();
         traces.begin(A, RANGE, 90, 100);
         traces.begin(B, RANGE, 95, 100);
         traces.waits_for(A, RANGE, 11, 100);
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn an_entry_is_durable_with_its_own_job_or_a_sync_of_all() {
-        let mut traces = Traces::default();
+        let mut traces = RequestTraces::default();
         for (mark, index, job) in [(A, 11, 1), (B, 12, 2)] {
             traces.begin(mark, RANGE, 0, 100);
             traces.waits_for(mark, RANGE, index, 100);
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn what_waits_in_vain_leaves_and_nothing_piles_up() {
-        let mut traces = Traces::default();
+        let mut traces = RequestTraces::default();
         traces.waits_for(A, RANGE, 11, 100);
         traces.tick(100 + WAIT_MAX_NS);
         assert!(done(&mut traces).is_empty());

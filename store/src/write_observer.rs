@@ -11,9 +11,9 @@ pub trait WriteObserver: Send + Sync {
 
 /// The observer of a store, if it has one.
 #[derive(Default)]
-pub struct ObserverSlot(pub OnceLock<Arc<dyn WriteObserver>>);
+pub struct WriteObserverSlot(pub OnceLock<Arc<dyn WriteObserver>>);
 
-impl ObserverSlot {
+impl WriteObserverSlot {
     pub(crate) fn write(&self, engine: &dyn StateEngine, batch: &WriteBatch) {
         match self.0.get() {
             Some(observer) => observer.write(engine, batch),

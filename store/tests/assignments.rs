@@ -5,7 +5,7 @@ use crate::alone;
 use bytes::Bytes;
 use rangekv_model::database::Database;
 use rangekv_model::eval::Evaluator;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_store::config::Config;
@@ -72,7 +72,7 @@ fn requests_keep_their_order_whoever_handles_them() {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,
                 command: encode_command(
-                    Protocol::Resp2,
+                    RespVersion::Resp2,
                     Database::new(0),
                     &["INCR", "n"].map(Bytes::from),
                 ),

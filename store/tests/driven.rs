@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rangekv_model::database::Database;
 use rangekv_model::eval::Evaluator;
 use rangekv_model_dynamo::DynamoModel;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::{exec, RedisModel};
 use rangekv_proto::*;
 use rangekv_store::config::Config;
@@ -130,7 +130,7 @@ pub fn now(began: Instant) -> ClockReading {
 pub fn redis(line: &str) -> Ask {
     let encode = |line: &str| {
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-        encode_command(Protocol::Resp2, Database::new(0), &args)
+        encode_command(RespVersion::Resp2, Database::new(0), &args)
     };
     let commands: Vec<&str> = line.split(" ; ").collect();
     let command = match &commands[..] {
@@ -138,7 +138,7 @@ pub fn redis(line: &str) -> Ask {
         all => {
             let all = all.iter().map(|line| encode(line)).collect();
             encode_command(
-                Protocol::Resp2,
+                RespVersion::Resp2,
                 Database::new(0),
                 &exec::arguments(&[], all),
             )

@@ -4,7 +4,7 @@ use crate::slow_writes::{command, step, Store};
 use bytes::Bytes;
 use rangekv_model::database::Database;
 use rangekv_model::eval::SEED_STEP;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::decode;
 use rangekv_model_redis::{exec, reply, RedisModel};
 use rangekv_store::measure::activity::{ActivityEvent, ActivityLog, ServedCommands};
@@ -76,7 +76,7 @@ fn estimates_are_right_for_keys_that_share_a_request_with_a_large_one() {
     .map(command);
     let both = array(&[small.clone(), medium.clone()]);
     let replies = [small.clone(), medium, small, both, reply::int(2)];
-    let carried = |args: Vec<Bytes>| [encode_command(Protocol::Resp2, Database::new(0), &args)];
+    let carried = |args: Vec<Bytes>| [encode_command(RespVersion::Resp2, Database::new(0), &args)];
     let multi = carried(exec::arguments(&[], commands.to_vec()));
     let optimistic_read = carried(exec::optimistic_read_arguments(&[], commands.to_vec()));
     let (of_multi, of_read) = (

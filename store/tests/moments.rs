@@ -14,7 +14,7 @@ use bytes::Bytes;
 use driven::{now, redis, Ask, Store};
 use halting::Halting;
 use rangekv_model_dynamo::command::{
-    DynamoCommand, Expressions, ItemAction, ItemOperation, PageRequest, TableInfo,
+    DynamoCommand, ItemAction, ItemOperation, OperationExpressions, ScanPageRequest, TableInfo,
 };
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::number::Number;
@@ -214,7 +214,7 @@ fn operation(verb: ItemAction, key: i64, value: Option<i64>) -> ItemOperation {
         verb,
         table: table(),
         item,
-        expressions: Expressions::default(),
+        expressions: OperationExpressions::default(),
         want_old: false,
         want_new: false,
         want_failed: false,
@@ -245,14 +245,14 @@ fn replies_to_dynamodb_operations_show_one_moment() {
     let get = (0..16)
         .map(|key| operation(ItemAction::Get, key, None))
         .collect();
-    let page = PageRequest {
+    let page = ScanPageRequest {
         table: table(),
         start: keys::table_start(7),
         end: keys::table_end(7),
         reverse: false,
         items_max: 100,
         bytes_max: 1 << 20,
-        expressions: Expressions::default(),
+        expressions: OperationExpressions::default(),
         count_only: false,
     };
     let reads = [

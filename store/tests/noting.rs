@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use rangekv_model::database::Database;
 use rangekv_model::eval::{Evaluator, LOCK_KEYS};
-use rangekv_model_redis::codec::{encode_command, with_author, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, with_author, RespVersion};
 use rangekv_model_redis::events::{self, EventClasses};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::RedisModel;
@@ -146,7 +146,7 @@ impl Store {
 
     /// Sends a message about a transaction across ranges.
     fn tell(&mut self, term: u64, kind: Kind) {
-        let attempt = AttemptId {
+        let attempt = TxnAttemptId {
             store: StoreId(9),
             boot: 1,
             number: 1,
@@ -162,7 +162,7 @@ impl Store {
 
 fn encode(line: &str) -> Bytes {
     let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-    encode_command(Protocol::Resp2, Database::new(0), &args)
+    encode_command(RespVersion::Resp2, Database::new(0), &args)
 }
 
 fn names(notes: &Bytes) -> Vec<Bytes> {

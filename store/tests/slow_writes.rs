@@ -8,7 +8,7 @@ use prost::Message as _;
 use rangekv_model::database::Database;
 use rangekv_model::eval::Evaluator;
 use rangekv_model::memory::MemoryCheck;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::internal::{admin_command as admin, txn_request as txn};
@@ -218,7 +218,7 @@ const COUNT: &str = "\0COUNT  1000";
 
 pub fn command(line: &str) -> Bytes {
     let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-    encode_command(Protocol::Resp2, Database::ZERO, &args)
+    encode_command(RespVersion::Resp2, Database::ZERO, &args)
 }
 
 /// The first step of a transaction.

@@ -7,9 +7,11 @@ use crate::storage_support;
 
 use raft::eraftpb::{Entry, EntryType, HardState};
 use rangekv_proto::{RangeId, ReplicaId};
-use rangekv_store::log::disk::{Crash, LogDisk, SegmentReader, SimDisk, SyncWork, TornWrite};
+use rangekv_store::log::disk::{
+    LogDisk, PowerLossOutcome, SegmentReader, SimDisk, SyncWork, TornWrite,
+};
 use rangekv_store::log::segmented::{LogConfig, LogError, SegmentedLog};
-use rangekv_store::log::{GroupLog, RaftLog, RecoveredLog, SyncJob, Tombstone};
+use rangekv_store::log::{RaftLog, RecoveredGroupLog, RecoveredLog, ReplicaTombstone, SyncJob};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,18 +56,18 @@ impl Model {
         written.extend(entries.iter().map(|entry| (entry.index, entry.clone())));
     }
 
-    fn group(&mut self, id: RangeId) -> &mut GroupLog {
+    fn group(&mut self, id: RangeId) -> &mut RecoveredGroupLog {
         self.now.groups.entry(id).or_default()
     }
 }
 
-fn last(log: &GroupLog) -> u64 {
+fn last(log: &RecoveredGroupLog) -> u64 {
     log.entries
         .last()
         .map_or(log.truncated_index, |entry| entry.index)
 }
 
-fn last_term(log: &GroupLog) -> u64 {
+fn last_term(log: &RecoveredGroupLog) -> u64 {
     log.entries
         .last()
         .map_or(log.truncated_term, |entry| entry.term)
@@ -152,7 +154,7 @@ fn operate<D: Faulty>(rng: &mut Rng, log: &mut SegmentedLog<D>, model: &mut Mode
             if term == group.hard_state.term && group.hard_state.vote != 0 {
                 return;
             }
-            *group = GroupLog {
+            *group = RecoveredGroupLog {
                 hard_state: hard_state.clone(),
                 truncated_index: index,
                 truncated_term: term,
@@ -163,7 +165,7 @@ fn operate<D: Faulty>(rng: &mut Rng, log: &mut SegmentedLog<D>, model: &mut Mode
         }
         17 if rng.below(3) == 0 => {
             model.next_replica += 1;
-            let tombstone = Tombstone {
+            let tombstone = ReplicaTombstone {
                 replica: ReplicaId(model.next_replica),
                 conf_version: rng.below(100),
             };
@@ -321,7 +323,7 @@ fn run<D: Faulty>(seed: u64, disk: D) {
                     1 => Some(TornWrite::Cut(rng.below(200) as usize)),
                     _ => Some(TornWrite::Zero(rng.below(200) as usize)),
                 };
-                disk.crash(Crash { keep, torn });
+                disk.crash(PowerLossOutcome { keep, torn });
                 log = recover(&disk, config, &mut model).unwrap();
             }
             _ => {
@@ -486,7 +488,7 @@ fn a_second_vote_in_a_term_is_refused() {
 #[should_panic(expected = "tombstone regression p7 → p6")]
 fn a_tombstone_that_goes_back_is_refused() {
     let mut log = open_log();
-    let grave = |replica| Tombstone {
+    let grave = |replica| ReplicaTombstone {
         replica: ReplicaId(replica),
         conf_version: 1,
     };
@@ -548,7 +550,7 @@ fn a_lying_disk_yields_an_old_state_or_a_refusal() {
             }
             drop(log);
             disk.set_lying(false);
-            disk.crash(Crash {
+            disk.crash(PowerLossOutcome {
                 keep: rng.below(4) as usize,
                 torn: None,
             });
@@ -654,7 +656,7 @@ impl Faulty for Stubborn {
     fn unsynced(&self) -> usize {
         self.disk.unsynced()
     }
-    fn crash(&self, crash: Crash) {
+    fn crash(&self, crash: PowerLossOutcome) {
         self.disk.crash(crash);
     }
     fn kill(&self) {}
@@ -691,7 +693,7 @@ fn half_done_garbage_collection_loses_nothing() {
                     interrupted += 1;
                     assert!(log.write().is_err(), "poisoned");
                     drop(log);
-                    disk.crash(Crash::default());
+                    disk.crash(PowerLossOutcome::default());
                     log = recover(&disk, config, &mut model).unwrap();
                 }
             }

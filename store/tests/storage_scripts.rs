@@ -9,9 +9,9 @@ use rangekv_model::eval::View;
 use rangekv_proto::{RangeId, ReplicaId};
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::{Snapshot, StateEngine, WriteBatch};
-use rangekv_store::log::disk::{Crash, SimDisk, TornWrite};
+use rangekv_store::log::disk::{PowerLossOutcome, SimDisk, TornWrite};
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
-use rangekv_store::log::{GroupLog, RaftLog, RecoveredLog, Tombstone};
+use rangekv_store::log::{RaftLog, RecoveredGroupLog, RecoveredLog, ReplicaTombstone};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::ControlFlow;
@@ -195,7 +195,7 @@ impl<D: Faulty> Subject for Log<D> {
                 let torn = torn.or(option(words, "zero").map(|at| TornWrite::Zero(at as usize)));
                 let keep = option(words, "keep").expect("keep=n") as usize;
                 let out = format!("{} unsynced writes\n", self.disk.unsynced());
-                self.disk.crash(Crash { keep, torn });
+                self.disk.crash(PowerLossOutcome { keep, torn });
                 return out + &self.open();
             }
             "flip" => {
@@ -288,7 +288,7 @@ impl<D: Faulty> Subject for Log<D> {
                     term,
                     &hard_state,
                 );
-                let group = GroupLog {
+                let group = RecoveredGroupLog {
                     hard_state,
                     truncated_index: index,
                     truncated_term: term,
@@ -298,7 +298,7 @@ impl<D: Faulty> Subject for Log<D> {
             }
             "destroy" => {
                 let replica = words[2].strip_prefix('p').expect("a replica like p7");
-                let tombstone = Tombstone {
+                let tombstone = ReplicaTombstone {
                     replica: ReplicaId(replica.parse().expect("a number")),
                     conf_version: 1,
                 };

@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 use rangekv_net::reader::FrameReader;
-use rangekv_proto::frame::{get_call, get_response, put_call, put_response};
-use rangekv_router_redis::pubsub::{PeerAnswer, PubSubRequest};
+use rangekv_proto::request_codec::{get_call, get_response, put_call, put_response};
+use rangekv_router_redis::pubsub::{PubSubRequest, PubSubResponse};
 use rangekv_store::wire;
 
 /// The first byte says which part the rest is. A fuzzer would hardly find lengths that fit around each part.
@@ -39,8 +39,8 @@ pub fn check(input: &[u8]) -> bool {
         4 => PubSubRequest::decode(&bytes)
             .inspect(|ask| assert!(PubSubRequest::decode(&ask.encode()).is_some()))
             .is_some(),
-        5 => PeerAnswer::decode(&bytes).is_some(),
-        _ => rangekv_model_redis::codec::decode_command(&bytes).is_ok(),
+        5 => PubSubResponse::decode(&bytes).is_some(),
+        _ => rangekv_model_redis::command_codec::decode_command(&bytes).is_ok(),
     }
 }
 

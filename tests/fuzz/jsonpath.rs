@@ -1,9 +1,9 @@
 //! Redis's JSON commands. No path or document may crash the process, or leave a document that can't be read again.
 
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_model::memory::briefly;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::layout::value::ValueRecord;
 use rangekv_model_redis::types::json;
@@ -20,7 +20,7 @@ const COMMANDS: &str = "GET k P,GET k INDENT V P .,MGET k l P,TYPE k P,RESP k P,
 pub fn check(input: &[u8]) -> bool {
     let mut parts = input.splitn(3, |byte| *byte == b'\t');
     let [path, document, value] = [(); 3].map(|()| parts.next().unwrap_or(b"1"));
-    let context = Context {
+    let context = EvalContext {
         now_ms: 1,
         uncertainty_ms: 0,
         latest_ms: 1,
@@ -39,7 +39,7 @@ pub fn check(input: &[u8]) -> bool {
             word => word.as_bytes(),
         });
         let args = Vec::from_iter(args.map(Bytes::copy_from_slice));
-        let command = encode_command(Protocol::Resp2, Database::new(0), &args);
+        let command = encode_command(RespVersion::Resp2, Database::new(0), &args);
         let mut txn = Txn::new(records).with_steps(50_000);
         let reply = briefly(|| RedisModel.evaluate(&context, &command, &mut txn))?;
         let writes = txn.into_writes();

@@ -1,9 +1,9 @@
 //! Scripts. None may crash the process, or run on when its steps are used up.
 
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_model::memory::briefly;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::{script, RedisModel};
 use rangekv_proto::ClusterVersion;
@@ -17,8 +17,8 @@ pub fn check(input: &[u8]) -> bool {
     script::limit_memory(64 << 20);
     let text = [VALUES.as_bytes(), input].concat();
     let args = [b"EVAL", &text[..], b"1", b"k", b"v"].map(Bytes::copy_from_slice);
-    let command = encode_command(Protocol::Resp2, Database::new(0), &args);
-    let context = Context {
+    let command = encode_command(RespVersion::Resp2, Database::new(0), &args);
+    let context = EvalContext {
         now_ms: 1,
         uncertainty_ms: 0,
         latest_ms: 1,

@@ -1,12 +1,12 @@
 //! RDB files. One that is well-formed is stored, written and read again, and must then have the same values.
 
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Txn};
+use rangekv_model::eval::{EvalContext, Txn};
 use rangekv_model_redis::import;
 use rangekv_model_redis::layout::keys::DatabaseLayout;
-use rangekv_model_redis::rdb::digest::Digest;
-use rangekv_model_redis::rdb::file::{self, Entry, ExportSelection, RdbFileError};
-use rangekv_model_redis::rdb::Dialect;
+use rangekv_model_redis::rdb::digest::ValueDigest;
+use rangekv_model_redis::rdb::file::{self, ExportSelection, RdbEntry, RdbFileError};
+use rangekv_model_redis::rdb::RdbDialect;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -16,9 +16,9 @@ type Values = BTreeMap<(u64, Bytes), (&'static str, Option<u64>, Option<u128>)>;
 
 fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), RdbFileError> {
     let (mut records, mut values) = (BTreeMap::new(), Values::new());
-    let (mut digest, mut seed) = (Digest::default(), 0);
+    let (mut digest, mut seed) = (ValueDigest::default(), 0);
     file::read(input, &mut |entry| {
-        let Entry::Chunk(chunk) = entry else {
+        let RdbEntry::Chunk(chunk) = entry else {
             return Ok(());
         };
         let db = DatabaseLayout::DEFAULT.database(chunk.name.db);
@@ -33,7 +33,7 @@ fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), RdbFil
             values.insert((chunk.name.db, chunk.name.key.clone()), value);
         }
         seed += 1;
-        let context = Context {
+        let context = EvalContext {
             now_ms: 0,
             uncertainty_ms: 0,
             latest_ms: 1,
@@ -65,7 +65,7 @@ pub fn check(mut input: &[u8]) -> bool {
     let again = std::thread::spawn(move || load(&mut reader).unwrap().1);
     let selection = ExportSelection {
         view: &records,
-        dialect: Dialect::Redis8_8,
+        dialect: RdbDialect::Redis8_8,
         now_ms: 0,
         progress: &|_, _| {},
     };

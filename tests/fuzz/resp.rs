@@ -2,7 +2,7 @@
 
 use crate::common::{session, Faults, World};
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::acl::AclRights;
 use rangekv_model_redis::table::spec;
 use rangekv_router_redis::resp::{Parser, RequestLimits};
 use rangekv_router_redis::users::{MetadataByName, PasswordHash, Users};
@@ -70,7 +70,7 @@ fn as_rules(commands: &[Vec<Bytes>]) {
     let Some((rules, commands)) = commands.split_first() else {
         return;
     };
-    let (mut rights, mut again) = (Rights::default(), Rights::default());
+    let (mut rights, mut again) = (AclRights::default(), AclRights::default());
     if rules.iter().any(|rule| rights.apply(rule).is_err()) {
         return;
     }

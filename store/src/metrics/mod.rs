@@ -10,9 +10,9 @@
 mod family;
 mod instruments;
 
-pub use family::{MetricFamily, MetricKind, MetricUnit, Sample, SampleValue};
+pub use family::{MetricFamily, MetricKind, MetricSample, MetricUnit, SampleValue};
 pub use instruments::{
-    Counter, Counters, Distribution, Gauge, Histogram, Label, COUNTS, DURATIONS_NS,
+    Counter, Gauge, Histogram, HistogramSnapshot, Label, LabeledCounters, COUNTS, DURATIONS_NS,
 };
 use rangekv_model::eval::KeyLookupCounts;
 
@@ -183,7 +183,7 @@ label! {
 /// Durations of the stages of writes. Each stage is observed once per round or entry, not per
 /// command, for all commands that share it.
 #[derive(Debug, Default)]
-pub struct WriteStages {
+pub struct WriteStageTimes {
     /// From the arrival of a round's oldest request to the beginning of the round.
     pub queue: Histogram,
     /// Stepping the round's messages and evaluating its requests.
@@ -251,7 +251,7 @@ pub struct Metrics {
     /// Which keys are used, and waited for.
     pub activity: crate::measure::activity::ActivityLog,
     /// How long writes take, by stage.
-    pub write: WriteStages,
+    pub write: WriteStageTimes,
     /// Durations of syncs of the raft log.
     pub fsync: Histogram,
     /// The sizes of the workers' rounds.
@@ -267,9 +267,9 @@ pub struct Metrics {
     /// Grows while a request waits for one of these that has run for five seconds.
     pub held_up: Counter,
     /// Votes on participants of transactions across ranges.
-    pub votes: Counters<Vote>,
+    pub votes: LabeledCounters<Vote>,
     /// Participants of transactions that ended on this store as their leader.
-    pub participants_ended: Counters<Ending>,
+    pub participants_ended: LabeledCounters<Ending>,
     /// Requests that waited for a unit that a transaction, or a slow command, had to itself.
     pub lock_waits: Counter,
     /// How long transactions across ranges have waited for units.
@@ -297,9 +297,9 @@ pub struct Metrics {
     /// Replicas that this store has found to differ, or to be damaged.
     pub findings: Counter,
     /// Reads that reached the worker.
-    pub reads: Counters<ReadPath>,
+    pub reads: LabeledCounters<ReadPath>,
     /// Roles that replicas took.
-    pub roles: Counters<Role>,
+    pub roles: LabeledCounters<Role>,
     /// Elections that replicas of this store began, pre-votes included.
     pub elections_started: Counter,
     /// Terms in which a replica of this store began to serve as leader.
@@ -307,17 +307,17 @@ pub struct Metrics {
     /// Ranges that absorbed their right neighbour here, on leaders and followers.
     pub merges: Counter,
     /// Requests that were not carried out, by reason.
-    pub refused: Counters<Refusal>,
+    pub refused: LabeledCounters<Refusal>,
     /// Raft messages that were not sent or not taken, by reason.
-    pub messages_dropped: Counters<MessageDrop>,
+    pub messages_dropped: LabeledCounters<MessageDrop>,
     /// Range snapshots, by what became of them.
-    pub snapshots: Counters<SnapshotEvent>,
+    pub snapshots: LabeledCounters<SnapshotEvent>,
     /// Bytes of range snapshots, sent and received.
-    pub snapshot_bytes: Counters<Direction>,
+    pub snapshot_bytes: LabeledCounters<Direction>,
     /// Leaders that quiesced their groups.
     pub quiesced_groups: Counter,
     /// Replicas that woke.
-    pub woken: Counters<Wake>,
+    pub woken: LabeledCounters<Wake>,
     /// Replicas that are quiesced.
     pub quiesced: Gauge,
     /// Replicas on this store, initialised or not.

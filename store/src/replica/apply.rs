@@ -14,7 +14,7 @@ use crate::engine::WriteBatch;
 use crate::meta::{self, ApplyState};
 use crate::payload::{self, EntryPayload};
 use crate::pop_front_if;
-use crate::trace::Election;
+use crate::trace::ElectionTrace;
 use raft::eraftpb::{Entry, EntryType};
 
 impl Replica {
@@ -113,7 +113,7 @@ impl Replica {
                 lead.has_own_entry = true;
                 ctx.metrics.leaders_elected.increment();
                 if let Some(campaigned_ns) = self.campaign.since_ns.take() {
-                    ctx.traces.elected(Election {
+                    ctx.traces.elected(ElectionTrace {
                         range: self.range,
                         term: entry.term,
                         lap: (campaigned_ns, ctx.now.mono_ns),

@@ -3,25 +3,25 @@
 //! The answer says only that something was written. Whoever gets it tries again, like anybody else. So nothing depends on
 //! an answer that is lost, and a leader keeps the requests in memory only. Each write wakes the request whose client has
 //! waited longest for the lock key. If that takes an element and leaves others, its own write wakes the next one. Requests may
-//! stand in several [lines](WakeGroup) for a lock key, as consumers of different groups of a stream do. Then one is woken in each.
+//! stand in several [lines](WaitersToWake) for a lock key, as consumers of different groups of a stream do. Then one is woken in each.
 //!
 //! A woken client needs a round trip to take its element. Meanwhile the element is *promised*: a new request waits behind it, and is
 //! woken by that client's write. So a client that pushes an element and then waits does not take it from those who were there before.
 //! A command that [takes](LockKeyChange::Takes) without waiting, such as `LPOP`, is suspended until the promise ends. That happens once
 //! to a command, and its [request stream](super::request_streams) keeps later ones behind it. Commands that only add never wait.
 //!
-//! A client may wait in several ranges. When one of them has woken it, its gateway [leaves](ParkedRequests::leave) the others. If one of
+//! A client may wait in several ranges. When one of them has woken it, its gateway [leaves](BlockedRequests::leave) the others. If one of
 //! those has just woken it as well, it wakes the next client instead.
 //!
 //! A request waits for a second at most. Then its gateway asks again: the gateway may be gone, and the lock key may have moved to
 //! another range.
 
-use super::{LeaderState, Waiter};
+use super::{LeaderState, ReceivedRequest};
 use crate::payload::Writes;
 use crate::pop_front_if;
 use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{Evaluator, LockKeyChange, View, WaitRequest, WakeGroup, WOKEN};
+use rangekv_model::eval::{Evaluator, KeyWaitRequest, LockKeyChange, View, WaitersToWake, WOKEN};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
@@ -38,19 +38,19 @@ pub(super) const PARKED_MAX: usize = 1 << 16;
 type WaitOrder = (u64, u64);
 
 /// A wait's name, for how many milliseconds its client has waited before, and its line.
-pub(super) type WaitDescription = (Bytes, u64, WakeGroup);
+pub(super) type WaitDescription = (Bytes, u64, WaitersToWake);
 
 /// A request that waits.
-struct ParkedRequest {
-    waiter: Waiter,
+struct BlockedRequest {
+    waiter: ReceivedRequest,
     name: Bytes,
     lock_keys: Vec<u64>,
-    line: WakeGroup,
+    line: WaitersToWake,
 }
 
 /// Elements of a lock key are meant for woken clients of one line.
 #[derive(Default)]
-struct ElementReservation {
+struct WakeupReservation {
     /// How many writes have woken somebody.
     count: u64,
     since_ns: u64,
@@ -61,14 +61,14 @@ struct ElementReservation {
 }
 
 /// The names of requests that were woken, with the lock key and the line.
-type WokenRequests = BTreeMap<Bytes, (u64, WakeGroup)>;
+type WokenRequests = BTreeMap<Bytes, (u64, WaitersToWake)>;
 
 /// The requests of blocking commands that wait at a leader for a key to be written.
 #[derive(Default)]
-pub(super) struct ParkedRequests {
-    waiters: BTreeMap<WaitOrder, ParkedRequest>,
+pub(super) struct BlockedRequests {
+    waiters: BTreeMap<WaitOrder, BlockedRequest>,
     /// By the lock key's hash and the line.
-    lock_keys: BTreeMap<(u64, WakeGroup), BTreeSet<WaitOrder>>,
+    lock_keys: BTreeMap<(u64, WaitersToWake), BTreeSet<WaitOrder>>,
     names: BTreeMap<Bytes, WaitOrder>,
     /// When each request began to wait here. Some are answered.
     since_ns: VecDeque<(u64, WaitOrder)>,
@@ -76,14 +76,14 @@ pub(super) struct ParkedRequests {
     woken: (WokenRequests, WokenRequests),
     /// By the lock key's hash and the line. A promise ends with a write that wakes nobody and does not keep the elements, with a wait
     /// that finds the lock key empty, or after [`PROMISES_NS`].
-    promises: BTreeMap<(u64, WakeGroup), ElementReservation>,
+    promises: BTreeMap<(u64, WaitersToWake), WakeupReservation>,
     /// The places of suspended commands whose promises have ended.
     to_resume: Vec<u64>,
     turned_ns: u64,
     last: u64,
 }
 
-impl ParkedRequests {
+impl BlockedRequests {
     /// Whether nobody waits, and nothing is promised.
     pub fn is_empty(&self) -> bool {
         self.waiters.is_empty() && self.promises.is_empty()
@@ -92,16 +92,16 @@ impl ParkedRequests {
     /// Takes in what an evaluation has asked for about these lock keys. Returns the wait, unless the request is to be answered now.
     fn decide(
         &mut self,
-        parking: WaitRequest,
+        parking: KeyWaitRequest,
         lock_keys: &[Bytes],
         now_ns: u64,
     ) -> Option<WaitDescription> {
         match parking {
-            WaitRequest::Leave(name) => {
+            KeyWaitRequest::Leave(name) => {
                 self.leave(&name, now_ns);
                 None
             }
-            WaitRequest::Wait {
+            KeyWaitRequest::Wait {
                 name,
                 waited_ms,
                 line,
@@ -119,14 +119,14 @@ impl ParkedRequests {
         }
     }
 
-    fn end_promise(&mut self, place: (u64, WakeGroup)) {
+    fn end_promise(&mut self, place: (u64, WaitersToWake)) {
         let ended = self.promises.remove(&place);
         self.to_resume
             .extend(ended.into_iter().flat_map(|it| it.suspended));
     }
 
     /// Whether clients of this line that have come before will take so many elements of these lock keys.
-    fn are_promised(&self, found: &[(Bytes, u64)], line: WakeGroup) -> bool {
+    fn are_promised(&self, found: &[(Bytes, u64)], line: WaitersToWake) -> bool {
         found.iter().all(|(lock_key, size)| {
             let place = (watch::hash(lock_key), line);
             let promised = self.promises.get(&place);
@@ -142,7 +142,7 @@ impl ParkedRequests {
     /// Lets a request wait for writes to lock keys of these hashes. Its client has waited for `waited_ms` before.
     pub fn wait(
         &mut self,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         (name, waited_ms, line): WaitDescription,
         lock_keys: impl Iterator<Item = u64>,
         now_ns: u64,
@@ -159,7 +159,7 @@ impl ParkedRequests {
         }
         self.names.insert(name.clone(), turn);
         self.since_ns.push_back((now_ns, turn));
-        let parked = ParkedRequest {
+        let parked = BlockedRequest {
             waiter,
             name,
             lock_keys,
@@ -168,7 +168,7 @@ impl ParkedRequests {
         self.waiters.insert(turn, parked);
     }
 
-    fn take(&mut self, turn: WaitOrder) -> Option<ParkedRequest> {
+    fn take(&mut self, turn: WaitOrder) -> Option<BlockedRequest> {
         let parked = self.waiters.remove(&turn)?;
         self.names.remove(&parked.name);
         for lock_key in &parked.lock_keys {
@@ -207,9 +207,9 @@ impl ParkedRequests {
         }
     }
 
-    fn wake_line(&mut self, place: (u64, WakeGroup), now_ns: u64) {
+    fn wake_line(&mut self, place: (u64, WaitersToWake), now_ns: u64) {
         let (_, line) = place;
-        let most = if line == WakeGroup::All {
+        let most = if line == WaitersToWake::All {
             usize::MAX
         } else {
             1
@@ -220,10 +220,10 @@ impl ParkedRequests {
         let is_kept = promise.is_some_and(|it| std::mem::take(&mut it.is_kept));
         if turns.is_empty() && !is_kept {
             self.end_promise(place);
-        } else if !turns.is_empty() && line != WakeGroup::All {
-            let new = || ElementReservation {
+        } else if !turns.is_empty() && line != WaitersToWake::All {
+            let new = || WakeupReservation {
                 since_ns: now_ns,
-                ..ElementReservation::default()
+                ..WakeupReservation::default()
             };
             self.promises.entry(place).or_insert_with(new).count += 1;
         }
@@ -231,7 +231,7 @@ impl ParkedRequests {
             let Some(parked) = self.take(turn) else {
                 continue;
             };
-            if line != WakeGroup::All {
+            if line != WaitersToWake::All {
                 self.woken.0.insert(parked.name, place);
             }
             parked.waiter.complete(Ok(WOKEN));
@@ -274,13 +274,13 @@ impl ParkedRequests {
     }
 
     /// All requests.
-    pub fn into_waiters(self) -> impl Iterator<Item = Waiter> {
+    pub fn into_waiters(self) -> impl Iterator<Item = ReceivedRequest> {
         self.waiters.into_values().map(|parked| parked.waiter)
     }
 }
 
-fn lines_of(lock_key: u64) -> RangeInclusive<(u64, WakeGroup)> {
-    (lock_key, WakeGroup::All)..=(lock_key, WakeGroup::One(u64::MAX))
+fn lines_of(lock_key: u64) -> RangeInclusive<(u64, WaitersToWake)> {
+    (lock_key, WaitersToWake::All)..=(lock_key, WaitersToWake::One(u64::MAX))
 }
 
 impl LeaderState {
@@ -299,10 +299,10 @@ impl LeaderState {
         self.resume();
     }
 
-    /// See [`ParkedRequests::decide`].
+    /// See [`BlockedRequests::decide`].
     pub(super) fn decide_wait(
         &mut self,
-        parking: WaitRequest,
+        parking: KeyWaitRequest,
         lock_keys: &[Bytes],
     ) -> Option<WaitDescription> {
         let wait = self.parked.decide(parking, lock_keys, self.active_ns);
@@ -310,7 +310,7 @@ impl LeaderState {
         wait
     }
 
-    /// See [`ParkedRequests::tick`].
+    /// See [`BlockedRequests::tick`].
     pub(super) fn tick_waits(&mut self, now_ns: u64) {
         self.parked.tick(now_ns);
         self.resume();
@@ -321,11 +321,11 @@ impl LeaderState {
     #[inline]
     pub(super) fn heed_promises(
         &mut self,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         evaluated: (&dyn Evaluator, &Bytes),
         view: &dyn View,
         writes: &Writes,
-    ) -> Option<Waiter> {
+    ) -> Option<ReceivedRequest> {
         if self.parked.promises.is_empty() {
             return Some(waiter);
         }
@@ -335,11 +335,11 @@ impl LeaderState {
     #[cold]
     fn heed_open_promises(
         &mut self,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         (model, command): (&dyn Evaluator, &Bytes),
         view: &dyn View,
         writes: &Writes,
-    ) -> Option<Waiter> {
+    ) -> Option<ReceivedRequest> {
         let promises = &mut self.parked.promises;
         let mut lock_keys: Vec<Bytes> = writes
             .keys()
@@ -437,12 +437,12 @@ mod tests {
         fn at_work(&self, _: u64) {}
     }
 
-    const READS: WakeGroup = WakeGroup::All;
-    const TAKES: WakeGroup = WakeGroup::One(0);
-    const OTHER: WakeGroup = WakeGroup::One(1);
+    const READS: WaitersToWake = WaitersToWake::All;
+    const TAKES: WaitersToWake = WaitersToWake::One(0);
+    const OTHER: WaitersToWake = WaitersToWake::One(1);
 
     struct World {
-        parked: ParkedRequests,
+        parked: BlockedRequests,
         answers: Arc<Answers>,
     }
 
@@ -451,7 +451,7 @@ mod tests {
             &mut self,
             token: u64,
             waited_ms: u64,
-            line: WakeGroup,
+            line: WaitersToWake,
             lock_keys: &[u64],
             now_ms: u64,
         ) {
@@ -467,7 +467,7 @@ mod tests {
                     command: Bytes::new(),
                 },
             };
-            let waiter = Waiter {
+            let waiter = ReceivedRequest {
                 request,
                 sink: self.answers.clone(),
                 token,
@@ -489,7 +489,7 @@ mod tests {
 
     fn world() -> World {
         World {
-            parked: ParkedRequests::default(),
+            parked: BlockedRequests::default(),
             answers: Arc::default(),
         }
     }

@@ -13,7 +13,7 @@
 //! must follow anyway, or nearly all of the store's data has been deleted.
 
 use super::{Replica, ReplicaContext};
-use crate::backlog::BacklogRequest;
+use crate::backlog::BacklogFetch;
 use crate::engine::StateEngine;
 use crate::event::{ClockReading, OffloadedWork};
 use crate::log::{RaftLog, ReadWork, SharedLog};
@@ -59,19 +59,19 @@ pub(super) struct LogPin {
 }
 
 /// Entries for another thread to read.
-pub struct LogRead {
+pub struct LogReadJob {
     /// Clients wait for these entries: the range has no majority without their receiver, or is the placement driver's.
     pub is_urgent: bool,
     /// How many of the range's replicas don't keep up; 1 at least. Each needs its own read of the same entries.
     pub lagging: u64,
     range: RangeId,
     replica: ReplicaId,
-    wanted: BacklogRequest,
+    wanted: BacklogFetch,
     work: ReadWork,
 }
 
-/// The result of a [`LogRead`].
-pub struct EntriesRead {
+/// The result of a [`LogReadJob`].
+pub struct LogReadResult {
     /// The range whose entries they are.
     pub range: RangeId,
     replica: ReplicaId,
@@ -80,7 +80,7 @@ pub struct EntriesRead {
     entries: io::Result<Vec<Entry>>,
 }
 
-impl EntriesRead {
+impl LogReadResult {
     /// Bytes of the entries' payloads.
     pub fn bytes(&self) -> u64 {
         let entries = self.entries.iter().flatten();
@@ -88,10 +88,10 @@ impl EntriesRead {
     }
 }
 
-impl LogRead {
+impl LogReadJob {
     /// Reads the entries. Blocks.
-    pub fn run(self) -> EntriesRead {
-        EntriesRead {
+    pub fn run(self) -> LogReadResult {
+        LogReadResult {
             range: self.range,
             replica: self.replica,
             index: self.wanted.index,
@@ -102,9 +102,9 @@ impl LogRead {
 }
 
 /// A leader's reads of its log for other replicas, by the index of the first entry.
-pub(super) type CatchUpReads = BTreeMap<u64, ReadProgress>;
+pub(super) type CatchUpReads = BTreeMap<u64, LogReadState>;
 
-pub(super) enum ReadProgress {
+pub(super) enum LogReadState {
     /// Raft has wanted these entries since this time, monotonic ns. Earlier ones are under way.
     Waits(u64),
     UnderWay,
@@ -171,7 +171,7 @@ impl Replica {
                     ctx.metrics.backlog_reads.increment();
                     let others = self.raw.raft.prs().iter().count().saturating_sub(1);
                     let well = self.cell().keeping_up().len();
-                    ctx.offloaded.push(OffloadedWork::Read(LogRead {
+                    ctx.offloaded.push(OffloadedWork::Read(LogReadJob {
                         is_urgent: self.range == PLACEMENT_RANGE || self.lacks_majority(),
                         lagging: others.saturating_sub(well).max(1) as u64,
                         range: self.range,
@@ -194,13 +194,13 @@ impl Replica {
             return false;
         };
         let state = lead.backlog_reads.entry(index);
-        let state = state.or_insert(ReadProgress::Waits(now.mono_ns));
-        let ReadProgress::Waits(since_ns) = *state else {
+        let state = state.or_insert(LogReadState::Waits(now.mono_ns));
+        let LogReadState::Waits(since_ns) = *state else {
             return false;
         };
         let is_time = has_room || now.mono_ns >= since_ns + LOST_NS;
         if is_time {
-            *state = ReadProgress::UnderWay;
+            *state = LogReadState::UnderWay;
         }
         is_time
     }
@@ -244,15 +244,15 @@ impl Replica {
     }
 
     /// Sends what another thread has read.
-    pub fn backlog_read(&mut self, now: ClockReading, read: EntriesRead) {
+    pub fn backlog_read(&mut self, now: ClockReading, read: LogReadResult) {
         let Some(lead) = self.lead.as_mut().filter(|_| self.id == read.replica) else {
             return;
         };
         lead.backlog_reads.remove(&read.index);
         // What is left waits for replicas that are gone, or that have got further in another way.
-        let is_fresh = |state: &ReadProgress| match state {
-            ReadProgress::Waits(since_ns) => now.mono_ns < since_ns + 10 * LOST_NS,
-            ReadProgress::UnderWay => true,
+        let is_fresh = |state: &LogReadState| match state {
+            LogReadState::Waits(since_ns) => now.mono_ns < since_ns + 10 * LOST_NS,
+            LogReadState::UnderWay => true,
         };
         lead.backlog_reads.retain(|_, state| is_fresh(state));
         let backlog = &mut self.raw.mut_store().backlog;

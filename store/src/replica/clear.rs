@@ -15,7 +15,7 @@
 //! [`Txn::clear_span`]: rangekv_model::eval::Txn::clear_span
 
 use super::ready::RoundOutput;
-use super::{outcomes, Replica, ReplicaContext, Waiter};
+use super::{write_outcomes, ReceivedRequest, Replica, ReplicaContext};
 use crate::bugs::{self, Bug};
 use crate::consistent_read::SeqlockTable;
 use crate::metrics::Refusal;
@@ -51,7 +51,7 @@ impl Replica {
     pub(super) fn propose_clear(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         reply: Bytes,
         spans: &[SpanToClear],
         latest_ms: u64,
@@ -76,7 +76,7 @@ impl Replica {
         self.clock_ms = self.clock_ms.max(latest_ms);
         let mut data = payload::encode_clear(self.clock_ms, spans);
         if let Some(id) = waiter.write_id() {
-            outcomes::put(&mut data, id, &reply);
+            write_outcomes::put(&mut data, id, &reply);
         }
         let Some(index) = self.propose(ctx, |raw| raw.propose(Vec::new(), data)) else {
             let error = self.not_leader();

@@ -38,7 +38,7 @@ pub(super) struct CampaignTimer {
 
 /// A replica's part in elections.
 #[derive(Default)]
-pub(super) struct Campaign {
+pub(super) struct ElectionState {
     /// When this replica campaigns next.
     pub turn: CampaignTimer,
     /// This replica was told to campaign, and has not tried again by itself.
@@ -51,7 +51,7 @@ pub(super) struct Campaign {
     pub successor: Option<(u64, ReplicaId)>,
 }
 
-impl Campaign {
+impl ElectionState {
     /// What it is that this replica has become the leader. In a transfer, and in a new range, it does not wait for its turn.
     pub(super) fn change(&self) -> LeaderChangeKind {
         if self.turn.failed > 0 {
@@ -62,13 +62,13 @@ impl Campaign {
     }
 
     /// That of a process that has just started, and campaigns after `ticks` without a leader.
-    pub(super) fn after(ticks: usize) -> Campaign {
-        Campaign {
+    pub(super) fn after(ticks: usize) -> ElectionState {
+        ElectionState {
             turn: CampaignTimer {
                 in_ticks: Some(ticks),
                 failed: 0,
             },
-            ..Campaign::default()
+            ..ElectionState::default()
         }
     }
 }

@@ -14,13 +14,13 @@
 //! round.
 
 use super::blocked_requests::{WaitDescription, PARKED_MAX};
-use super::large_write::WriteForm;
+use super::large_write::WholeOrChunked;
 use super::lock_table::{LockAccess, LockRequester, NEW};
 use super::read_write_set::{self, AccessTrackingView};
 use super::slow_evaluation::SlowTask;
 use super::{
-    outcomes, Completions, InflightProposal, LeaderState, PendingReply, Replica, ReplicaContext,
-    Waiter, WaitingRead,
+    write_outcomes, Completions, InflightProposal, LeaderState, PendingReply, ReceivedRequest,
+    Replica, ReplicaContext, WaitingRead,
 };
 use crate::bugs::{self, Bug};
 use crate::engine::StateEngine;
@@ -31,7 +31,9 @@ use crate::notices::NOTES;
 use crate::payload::{self, WriteLimits};
 use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{ClearPolicy, Context, Evaluator, KeyLookupCounts, Txn, View, SEED_STEP};
+use rangekv_model::eval::{
+    ClearSpanPolicy, EvalContext, Evaluator, KeyLookupCounts, Txn, View, SEED_STEP,
+};
 use rangekv_model::memory::briefly;
 use rangekv_model::time_budget::used_ns;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, ReplySink, RequestBody, RequestError, StoreId};
@@ -44,12 +46,12 @@ use std::sync::Arc;
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
 
 /// The result of an evaluation.
-pub(super) struct Evaluation {
+pub(super) struct EvaluatedCommand {
     pub reply: Bytes,
-    pub written: WriteForm,
+    pub written: WholeOrChunked,
     /// Lock keys whose later writes must be remembered, for `WATCH`.
     pub watched: Vec<Bytes>,
-    /// The evaluation's [`Context::latest_ms`]. Its writes raise the range's clock to that (clock-covers-writes).
+    /// The evaluation's [`EvalContext::latest_ms`]. Its writes raise the range's clock to that (clock-covers-writes).
     pub latest_ms: u64,
     pub lookups: KeyLookupCounts,
     /// For others, see [`crate::notices`].
@@ -59,7 +61,7 @@ pub(super) struct Evaluation {
 }
 
 impl ReplicaContext<'_> {
-    /// See [`Context::uncertainty_ms`].
+    /// See [`EvalContext::uncertainty_ms`].
     pub(super) fn uncertainty_ms(&self) -> u64 {
         crate::clocks::uncertainty_ms(self.time_ms, self.time_max_ms)
     }
@@ -71,8 +73,8 @@ pub(super) fn context<'a>(
     ctx: &ReplicaContext<'_>,
     latest_ms: u64,
     seed: u64,
-) -> Context<'a> {
-    Context {
+) -> EvalContext<'a> {
+    EvalContext {
         now_ms: ctx.time_ms,
         uncertainty_ms: ctx.uncertainty_ms(),
         latest_ms,
@@ -88,13 +90,13 @@ pub(super) fn context<'a>(
     }
 }
 
-pub(super) fn is_read_only(waiter: &Waiter) -> bool {
+pub(super) fn is_read_only(waiter: &ReceivedRequest) -> bool {
     matches!(waiter.request.body.command(), Some((_, true, _)))
 }
 
 impl Replica {
     /// Handles a request. Its response goes to the waiter's sink, now or later.
-    pub fn request(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter) {
+    pub fn request(&mut self, ctx: &mut ReplicaContext<'_>, waiter: ReceivedRequest) {
         if let RequestBody::Admin(command) = &waiter.request.body {
             if let Some(reply) = self.own_reply(ctx, command) {
                 return waiter.complete(Ok(reply));
@@ -113,7 +115,7 @@ impl Replica {
     }
 
     /// Admits a request that has just arrived, or is [no longer blocked](Self::take_unblocked).
-    pub fn take_up(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter) {
+    pub fn take_up(&mut self, ctx: &mut ReplicaContext<'_>, waiter: ReceivedRequest) {
         // A batch's first step follows the `Commit` of the batch before it. Requests that have waited for that one go in between.
         if matches!(waiter.request.body, RequestBody::Txn(_)) && self.has_turns() {
             self.take_turns(ctx);
@@ -124,7 +126,12 @@ impl Replica {
     /// Checks leadership, term and epoch. Then evaluates or proposes the request, or lets it wait.
     /// `confirmed`: a ReadIndex round that began after the request arrived has shown that this
     /// replica leads.
-    pub(super) fn admit(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter, confirmed: bool) {
+    pub(super) fn admit(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        waiter: ReceivedRequest,
+        confirmed: bool,
+    ) {
         let Some(descriptor) = &self.descriptor else {
             let error = RequestError::RangeNotFound {
                 range: self.range,
@@ -168,7 +175,7 @@ impl Replica {
     }
 
     /// Keeps a request until it can be admitted again, or refused for good.
-    pub(super) fn wait(&mut self, ctx: &ReplicaContext<'_>, waiter: Waiter) {
+    pub(super) fn wait(&mut self, ctx: &ReplicaContext<'_>, waiter: ReceivedRequest) {
         if self.waiting.len() < ctx.config.waiting_max {
             self.waiting.push_back(waiter)
         } else {
@@ -184,18 +191,23 @@ impl Replica {
     }
 
     /// Refuses a request that has no room to wait for its turn, and those of its request stream that have yet to arrive.
-    pub(super) fn refuse_at_arrival(&mut self, waiter: Waiter, waiting: usize) {
+    pub(super) fn refuse_at_arrival(&mut self, waiter: ReceivedRequest, waiting: usize) {
         self.overflowed.reject(waiter.request.request_stream);
         self.refuse(waiter, Refusal::Blocked, self.crowded(waiting));
     }
 
     /// Refuses a request that has its turn, and no room to wait for something else.
-    pub(super) fn refuse_crowded(&mut self, waiter: Waiter, waiting: usize) {
+    pub(super) fn refuse_crowded(&mut self, waiter: ReceivedRequest, waiting: usize) {
         self.refuse_in_turn(waiter, Refusal::Blocked, self.crowded(waiting));
     }
 
     /// Refuses a request that has its turn. After backpressure it is sent again, so later ones of its request stream must not pass it.
-    pub(super) fn refuse_in_turn(&mut self, waiter: Waiter, reason: Refusal, error: RequestError) {
+    pub(super) fn refuse_in_turn(
+        &mut self,
+        waiter: ReceivedRequest,
+        reason: Refusal,
+        error: RequestError,
+    ) {
         if let Some(lead) = self.lead.as_mut().filter(|_| error.is_backpressure()) {
             lead.request_streams.reject(waiter.request.request_stream);
         }
@@ -221,7 +233,7 @@ impl Replica {
 
     /// Takes the waiting requests once nothing blocks them. The epoch may have changed meanwhile,
     /// so each must be admitted again.
-    pub fn take_unblocked(&mut self) -> Vec<Waiter> {
+    pub fn take_unblocked(&mut self) -> Vec<ReceivedRequest> {
         if self.has_unblocked() {
             self.waiting.drain(..).collect()
         } else {
@@ -232,7 +244,7 @@ impl Replica {
     pub(super) fn dispatch(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         confirmed: bool,
     ) {
         if let Some((evaluator, read_only, command)) = waiter.request.body.command() {
@@ -328,7 +340,7 @@ impl Replica {
     fn evaluate(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         evaluator: EvaluatorId,
         read_only: bool,
         command: Bytes,
@@ -365,7 +377,7 @@ impl Replica {
         let version = descriptor.epoch.version;
         let remembered = lead.memory.over(self.range, version, lead.term);
         let held = |from: &[u8]| lead.table.first_from(from).cloned();
-        let clearing = may_clear.then_some(ClearPolicy {
+        let clearing = may_clear.then_some(ClearSpanPolicy {
             records_min: ctx.config.clear_records_min,
             held: &held,
         });
@@ -417,8 +429,8 @@ impl Replica {
         let Some(waiter) = lead.heed_promises(waiter, (&**model, &command), &view, &writes) else {
             return;
         };
-        let written = WriteForm::new(writes, Some(&**model), WriteLimits::of(ctx.config));
-        if let WriteForm::InChunks(chunks) = &written {
+        let written = WholeOrChunked::new(writes, Some(&**model), WriteLimits::of(ctx.config));
+        if let WholeOrChunked::InChunks(chunks) = &written {
             if !read_only && self.yields(ctx.now) {
                 let mut touched = chunks.touched();
                 read_write_set::name(&**model, &command, LockAccess::Read, &mut touched);
@@ -429,7 +441,7 @@ impl Replica {
         ctx.metrics.activity.observe(&**model, seed, served(writes));
         self.cell.count_keys(footprint, steps, writes);
         self.cell.transactions.in_request_stream(stream, writes);
-        let evaluation = Evaluation {
+        let evaluation = EvaluatedCommand {
             reply,
             written,
             watched,
@@ -445,7 +457,7 @@ impl Replica {
     fn park(
         &mut self,
         ctx: &ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         wait: WaitDescription,
         lock_keys: &[Bytes],
     ) {
@@ -459,7 +471,12 @@ impl Replica {
     }
 
     /// Refuses a request whose evaluation `does` something to `what`, outside this range. Nothing of it takes effect.
-    pub(super) fn refuse_outside(&self, waiter: Waiter, does: &str, what: &dyn std::fmt::Debug) {
+    pub(super) fn refuse_outside(
+        &self,
+        waiter: ReceivedRequest,
+        does: &str,
+        what: &dyn std::fmt::Debug,
+    ) {
         let range = self.range;
         tracing::error!(range = range.0, does, ?what, "an evaluation left its range");
         let error = format!("the command {does} {what:?}, outside range {range}");
@@ -471,9 +488,9 @@ impl Replica {
     pub(super) fn conclude(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         model: &dyn Evaluator,
-        evaluation: Evaluation,
+        evaluation: EvaluatedCommand,
         confirmed: bool,
     ) {
         let (reply, written, notes) = (evaluation.reply, evaluation.written, evaluation.notes);
@@ -498,8 +515,8 @@ impl Replica {
             lead.slow.wrote(written.lock_keys(model));
         }
         let writes = match written {
-            WriteForm::Whole(writes) => writes,
-            WriteForm::InChunks(mut chunks) => {
+            WholeOrChunked::Whole(writes) => writes,
+            WholeOrChunked::InChunks(mut chunks) => {
                 self.cell.writes.fetch_add(1, Ordering::Relaxed);
                 self.clock_ms = self.clock_ms.max(latest_ms);
                 chunks.notes = notes;
@@ -575,7 +592,7 @@ impl Replica {
     pub(super) fn reply_without_writes(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         reply: Bytes,
         leased: bool,
     ) {
@@ -604,7 +621,7 @@ impl Replica {
     }
 
     /// Keeps a read until a ReadIndex round has shown that this replica leads. Without an answer it is then admitted again.
-    pub(crate) fn hold(&mut self, waiter: Waiter, answer: Option<(Bytes, u64)>) {
+    pub(crate) fn hold(&mut self, waiter: ReceivedRequest, answer: Option<(Bytes, u64)>) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         lead.reads.push(WaitingRead { waiter, answer });
     }
@@ -613,13 +630,14 @@ impl Replica {
     pub(super) fn reply_with_batch(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         reply: Bytes,
         writes: bool,
     ) {
         let index = self.raw.raft.raft_log.last_index() + 1;
         if writes && waiter.write_id().is_some() {
-            self.pending_writes.expect_more(outcomes::size_max(&reply));
+            self.pending_writes
+                .expect_more(write_outcomes::size_max(&reply));
         }
         self.reply_at(ctx, index, waiter, reply, writes);
         // Raft accepts no proposal while its Ready is being handled.
@@ -649,9 +667,11 @@ impl Replica {
         let next = self.raw.raft.raft_log.last_index() + 1;
         let with_batch = self.pending.iter().rev().take_while(|p| p.index == next);
         let named = with_batch.filter_map(|p| Some((p.write?, &p.reply)));
-        let more = named.clone().map(|(_, reply)| outcomes::size_max(reply));
+        let more = named
+            .clone()
+            .map(|(_, reply)| write_outcomes::size_max(reply));
         let mut data = payload::encode_data(self.clock_ms, self.pending_writes.batch(), more.sum());
-        named.for_each(|(id, reply)| outcomes::put(&mut data, id, reply));
+        named.for_each(|(id, reply)| write_outcomes::put(&mut data, id, reply));
         let propose = |raw: &mut raft::RawNode<_>| {
             // Followers learn of the commit with the next entry or heartbeat. Telling them at once
             // would double the messages of a group with few writes.
@@ -712,7 +732,7 @@ impl Replica {
     pub(crate) fn propose(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        raft: impl FnOnce(&mut raft::RawNode<crate::storage::GroupStorage>) -> raft::Result<()>,
+        raft: impl FnOnce(&mut raft::RawNode<crate::raft_storage::RaftStorage>) -> raft::Result<()>,
     ) -> Option<u64> {
         assert!(
             self.is_leader() && self.lead.is_some(),
@@ -745,7 +765,7 @@ impl Replica {
         &mut self,
         ctx: &mut ReplicaContext<'_>,
         index: u64,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         reply: Bytes,
         writes: bool,
     ) {

@@ -12,13 +12,13 @@
 //!
 //! The worker itself installs the snapshot of a range that takes part in a merge: other replicas change with it.
 
-use super::outcomes::WriteOutcomes;
 use super::ready::RoundOutput;
+use super::write_outcomes::WriteOutcomes;
 use super::{Replica, ReplicaContext};
 use crate::engine::{StagedSnapshot, StateEngine, WriteBatch};
 use crate::meta::{self, ApplyState};
 use crate::metrics::SnapshotEvent;
-use crate::storage::SnapshotData;
+use crate::raft_storage::SnapshotRangeInfo;
 use bytes::Bytes;
 use raft::eraftpb::Snapshot;
 use raft::Ready;
@@ -57,8 +57,8 @@ impl InstallJob {
     }
 }
 
-fn data_of(snapshot: &Snapshot) -> SnapshotData {
-    SnapshotData::decode(&snapshot.data).expect("checked when the message was admitted")
+fn data_of(snapshot: &Snapshot) -> SnapshotRangeInfo {
+    SnapshotRangeInfo::decode(&snapshot.data).expect("checked when the message was admitted")
 }
 
 impl Replica {

@@ -20,13 +20,13 @@ use super::lock_table::{AccessSet, LockAccess, LockHolder, LockMode as How};
 use super::pending_chunks::UnwrittenChunks;
 use super::ready::RoundOutput;
 use super::txn::{LockResolution, ParticipantId};
-use super::{outcomes, Replica, ReplicaContext, Waiter};
-use crate::consistent_read::{SeqlockHold, SeqlockTable};
+use super::{write_outcomes, ReceivedRequest, Replica, ReplicaContext};
+use crate::consistent_read::{SeqlockTable, SeqlockWriteGuard};
 use crate::engine::{AppliedState, Snapshot};
-use crate::locks;
 use crate::meta::ApplyState;
 use crate::notices::NOTES;
 use crate::payload::{self, WriteLimits, Writes};
+use crate::txn_records;
 use crate::watch;
 use bytes::Bytes;
 use raft::eraftpb::Entry;
@@ -42,7 +42,7 @@ const CHUNKS_PER_ROUND: usize = 4;
     clippy::large_enum_variant,
     reason = "it is passed on, never stored in numbers"
 )]
-pub(super) enum WriteForm {
+pub(super) enum WholeOrChunked {
     /// They go into one entry, perhaps with other commands' writes.
     Whole(Writes),
     /// They need several entries.
@@ -69,17 +69,21 @@ pub(super) struct WriteChunks {
     pub notes: Vec<u8>,
 }
 
-impl WriteForm {
+impl WholeOrChunked {
     /// Cuts large writes into chunks. Without a `model` they are the store's local records, and lock no keys.
-    pub fn new(writes: Writes, model: Option<&dyn Evaluator>, limits: WriteLimits) -> WriteForm {
+    pub fn new(
+        writes: Writes,
+        model: Option<&dyn Evaluator>,
+        limits: WriteLimits,
+    ) -> WholeOrChunked {
         let fits = writes.len() <= limits.records_max && payload::size(&writes) <= limits.bytes_max;
         let (Some((first, _)), Some((last, _))) =
             (writes.first_key_value(), writes.last_key_value())
         else {
-            return WriteForm::Whole(writes);
+            return WholeOrChunked::Whole(writes);
         };
         if fits || first == last {
-            return WriteForm::Whole(writes);
+            return WholeOrChunked::Whole(writes);
         }
         let mut chunks = WriteChunks {
             span: (first.clone(), last.clone()),
@@ -97,31 +101,31 @@ impl WriteForm {
         chunks.marks.sort_unstable();
         chunks.marks.dedup();
         chunks.encode(&writes, limits);
-        WriteForm::InChunks(chunks)
+        WholeOrChunked::InChunks(chunks)
     }
 
     /// Whether nothing is written.
     pub fn is_empty(&self) -> bool {
-        matches!(self, WriteForm::Whole(writes) if writes.is_empty())
+        matches!(self, WholeOrChunked::Whole(writes) if writes.is_empty())
     }
 
     /// The first and the last key.
     pub fn span(&self) -> Option<(&Bytes, &Bytes)> {
         match self {
-            WriteForm::Whole(writes) => {
+            WholeOrChunked::Whole(writes) => {
                 Some((writes.first_key_value()?.0, writes.last_key_value()?.0))
             }
-            WriteForm::InChunks(chunks) => Some((&chunks.span.0, &chunks.span.1)),
+            WholeOrChunked::InChunks(chunks) => Some((&chunks.span.0, &chunks.span.1)),
         }
     }
 
     /// Hashes of the written lock keys, perhaps with repetitions.
     pub fn lock_keys<'a>(&'a self, model: &'a dyn Evaluator) -> Box<dyn Iterator<Item = u64> + 'a> {
         match self {
-            WriteForm::Whole(writes) => {
+            WholeOrChunked::Whole(writes) => {
                 Box::new(writes.keys().map(|key| watch::hash(model.lock_key(key))))
             }
-            WriteForm::InChunks(chunks) => {
+            WholeOrChunked::InChunks(chunks) => {
                 Box::new(chunks.lock_keys.iter().map(|it| watch::hash(it)))
             }
         }
@@ -133,13 +137,13 @@ impl WriteForm {
         model: &'a dyn Evaluator,
     ) -> Box<dyn Iterator<Item = u64> + 'a> {
         match self {
-            WriteForm::Whole(writes) => {
+            WholeOrChunked::Whole(writes) => {
                 let own = writes
                     .keys()
                     .filter(|key| model.lock_key(key).len() == key.len());
                 Box::new(own.map(|key| watch::hash(key)))
             }
-            WriteForm::InChunks(_) => self.lock_keys(model),
+            WholeOrChunked::InChunks(_) => self.lock_keys(model),
         }
     }
 }
@@ -194,9 +198,9 @@ impl WriteChunks {
         if self.bodies.is_empty() {
             let (mut writes, mut bytes) = (Vec::new(), 0);
             while let Some(key) = self.locks.front() {
-                let record = locks::read(state, key);
+                let record = txn_records::read(state, key);
                 bytes += record.writes.len();
-                let mut more = locks::writes(&record.writes);
+                let mut more = txn_records::writes(&record.writes);
                 let fits = writes.len() + more.len() <= limits.records_max;
                 if !writes.is_empty() && (!fits || bytes > limits.bytes_max) {
                     break;
@@ -224,14 +228,14 @@ pub(super) enum LargeWritePurpose {
 
 /// A write that travels in chunks, at the leader.
 pub(super) struct LargeWrite {
-    pub waiter: Waiter,
+    pub waiter: ReceivedRequest,
     reply: Bytes,
     chunks: WriteChunks,
     purpose: LargeWritePurpose,
     /// How many chunks are proposed.
     proposed: u64,
     /// Held while the chunks are written: keeps readers on other threads away from the lock keys.
-    hold: Option<SeqlockHold>,
+    hold: Option<SeqlockWriteGuard>,
 }
 
 impl LargeWrite {
@@ -285,7 +289,7 @@ impl Replica {
     /// Queues the writes of a command that travel in chunks, and holds their lock keys until they are written.
     pub(super) fn write_command_in_chunks(
         &mut self,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         reply: Bytes,
         chunks: WriteChunks,
     ) {
@@ -306,7 +310,7 @@ impl Replica {
     /// Queues a write that travels in chunks, behind earlier ones.
     pub(super) fn write_in_chunks(
         &mut self,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         reply: Bytes,
         chunks: WriteChunks,
         purpose: LargeWritePurpose,
@@ -369,7 +373,7 @@ impl Replica {
             let (body, is_last) = large.chunks.next(&state, limits);
             let mut data = payload::encode_chunk(clock_ms, large.proposed, is_last, body);
             if let Some(id) = large.waiter.write_id().filter(|_| is_last) {
-                outcomes::put(&mut data, id, &large.reply);
+                write_outcomes::put(&mut data, id, &large.reply);
             }
             if self
                 .propose(ctx, |raw| raw.propose(Vec::new(), data))
@@ -418,7 +422,7 @@ impl Replica {
         if chunk.is_last {
             if let Some(large) = self.own_large() {
                 let marks = std::mem::take(&mut large.chunks.marks);
-                large.hold = (!marks.is_empty()).then(|| SeqlockHold::new(ctx.marks, marks));
+                large.hold = (!marks.is_empty()).then(|| SeqlockWriteGuard::new(ctx.marks, marks));
             }
         }
     }
@@ -481,7 +485,7 @@ impl Replica {
                 let notes = Ok(notes.into());
                 round.completions.push((notices.sink(), NOTES, notes));
             }
-            let Waiter { sink, token, .. } = &large.waiter;
+            let ReceivedRequest { sink, token, .. } = &large.waiter;
             let reply = Ok(std::mem::take(&mut large.reply));
             round.completions.push((sink.clone(), *token, reply));
         }

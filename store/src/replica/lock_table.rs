@@ -12,7 +12,7 @@
 //! - Where a transaction has scanned a span, nobody else writes before it is over, even to lock keys that do not
 //!   exist (gaps-held).
 
-use crate::locks::Attempt;
+use crate::txn_records::Attempt;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -206,7 +206,7 @@ impl<'a> LockConflict<'a> {
 
 /// A request that has its turn. It keeps its place until [`LockTable::end_turn`].
 #[derive(Debug, PartialEq, Eq)]
-pub struct ReadyRequest<W> {
+pub struct UnblockedRequest<W> {
     pub request: W,
     pub place: u64,
 }
@@ -515,7 +515,7 @@ impl<W> LockTable<W> {
     }
 
     /// The next request that may go on, in the order of arrival. [`end_turn`](Self::end_turn) must follow.
-    pub fn next_turn(&mut self, may_be_slow: bool) -> Option<ReadyRequest<W>> {
+    pub fn next_turn(&mut self, may_be_slow: bool) -> Option<UnblockedRequest<W>> {
         while let Some(place) = self.first_ready(may_be_slow) {
             self.ready.remove(&place);
             // Since it was found ready, an earlier request may have come to wait for one of its lock keys as well.
@@ -529,7 +529,7 @@ impl<W> LockTable<W> {
             }
             let waiting = self.waiting.get_mut(&place).expect("just seen");
             let request = waiting.request.take().expect("only those are ready");
-            return Some(ReadyRequest { request, place });
+            return Some(UnblockedRequest { request, place });
         }
         None
     }

@@ -7,8 +7,8 @@
 //! Invariant, versions-never-repeat: a leader numbers only with a millisecond that it has begun itself, for the range's present bounds,
 //! and only until its seeds would wrap. Otherwise it first advances the range's clock by one.
 //!
-//! [`Context::latest_ms`]: rangekv_model::eval::Context::latest_ms
-//! [`Context::seed`]: rangekv_model::eval::Context::seed
+//! [`Context::latest_ms`]: rangekv_model::eval::EvalContext::latest_ms
+//! [`Context::seed`]: rangekv_model::eval::EvalContext::seed
 
 use super::{Replica, ReplicaContext};
 use rangekv_model::eval::DISTINCT_SEED_BITS;

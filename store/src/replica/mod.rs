@@ -14,8 +14,8 @@
 pub mod apply;
 mod blocked_requests;
 pub mod catch_up;
-mod check;
 mod clear;
+mod consistency_check;
 pub mod copy_mark;
 mod election;
 pub mod evaluate;
@@ -25,7 +25,6 @@ mod large_write;
 mod lease_promise;
 mod lock_table;
 mod logical_clock;
-mod outcomes;
 mod pending_chunks;
 mod progress;
 pub mod quiesce;
@@ -35,6 +34,7 @@ pub mod ready;
 mod request_streams;
 pub mod slow_evaluation;
 pub mod txn;
+mod write_outcomes;
 
 use crate::admin::merge::{MergeDriver, MergeState};
 use crate::config::Config;
@@ -45,20 +45,19 @@ use crate::meta::ApplyState;
 use crate::metrics::{MessageDrop, Metrics, Refusal, Role};
 use crate::notices::{WriteAuthors, WriteNotifier};
 use crate::pending_writes::PendingWrites;
-use crate::shared::RangeCell;
-use crate::storage::GroupStorage;
-use crate::trace::Traces;
+use crate::raft_storage::RaftStorage;
+use crate::shared::SharedRangeState;
+use crate::trace::RequestTraces;
 use crate::watch::WatchTable;
 use crate::worker::Evaluators;
-use crate::write_observer::ObserverSlot;
-use blocked_requests::ParkedRequests;
+use crate::write_observer::WriteObserverSlot;
+use blocked_requests::BlockedRequests;
 use bytes::Bytes;
-use election::Campaign;
+use election::ElectionState;
 use large_write::CommittedChunks;
 use lease_promise::LeasePromises;
 use lock_table::LockTable;
 use logical_clock::LogicalClock;
-use outcomes::{FencedWrites, WriteOutcomes};
 use quiesce::QuiesceState;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{RawNode, StateRole};
@@ -70,7 +69,8 @@ use ready::{ReadyInProgress, SyncWaiters};
 use slow_evaluation::SlowWork;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use txn::Transactions;
+use txn::LeaderTxnState;
+use write_outcomes::{FencedWrites, WriteOutcomes};
 
 pub(crate) use lock_table::NEW;
 
@@ -78,7 +78,7 @@ pub(crate) use lock_table::NEW;
 pub(crate) const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
 /// A request and the receiver of its response.
-pub struct Waiter {
+pub struct ReceivedRequest {
     /// What is asked, of which range, and at which epoch.
     pub request: Request,
     /// Receives the response.
@@ -89,7 +89,7 @@ pub struct Waiter {
     pub place: u64,
 }
 
-impl Waiter {
+impl ReceivedRequest {
     /// Sends the response.
     pub fn complete(self, response: Response) {
         self.sink.complete(self.token, response);
@@ -120,7 +120,7 @@ pub struct PendingReply {
 pub type Completions = Vec<(Arc<dyn ReplySink>, u64, Response)>;
 
 /// A ReadIndex round that is under way, or confirmed and waiting for its index to be applied.
-pub struct ReadRound {
+pub struct ReadIndexRound {
     context: Vec<u8>,
     sent_ns: u64,
     index: Option<u64>,
@@ -133,7 +133,7 @@ pub struct ReadRound {
 
 /// A read that waits for a ReadIndex round.
 pub(crate) struct WaitingRead {
-    waiter: Waiter,
+    waiter: ReceivedRequest,
     /// The reply, evaluated on arrival, and the newest entry that it saw. `None`: the request is
     /// admitted again.
     answer: Option<(Bytes, u64)>,
@@ -171,7 +171,7 @@ pub struct LeaderState {
     sends: VecDeque<InflightProposal>,
     /// Reads that wait for the next ReadIndex round.
     reads: Vec<WaitingRead>,
-    rounds: VecDeque<ReadRound>,
+    rounds: VecDeque<ReadIndexRound>,
     /// Time of the last request, monotonic ns. An idle leader does not renew its lease.
     active_ns: u64,
     /// Decides which ticks need heartbeats.
@@ -184,13 +184,13 @@ pub struct LeaderState {
     /// Slow evaluations.
     slow: SlowWork,
     /// Which lock keys are held, and who waits for them.
-    table: LockTable<Waiter>,
+    table: LockTable<ReceivedRequest>,
     /// Requests that wait for earlier ones of their connections.
     request_streams: request_streams::RequestStreams,
     /// Transactions that have a participant in this range.
-    txns: Transactions,
+    txns: LeaderTxnState,
     /// Requests that wait until a lock key is written.
-    parked: ParkedRequests,
+    parked: BlockedRequests,
     /// Who has written what, while somebody wants to know of written lock keys.
     authors: WriteAuthors,
     /// Truncated entries that are being read for replicas that lag.
@@ -228,15 +228,15 @@ pub struct ReplicaContext<'a> {
     /// Marks of lock keys, for readers on other threads.
     pub marks: &'a Arc<SeqlockTable>,
     /// Sees the writes that replicas apply.
-    pub observer: &'a ObserverSlot,
+    pub observer: &'a WriteObserverSlot,
     /// Takes the states that are pinned for checksums.
-    pub checksums: &'a crate::checksum::ChecksumPins,
+    pub checksums: &'a crate::checksum::ChecksumSnapshots,
     /// The spans whose written lock keys somebody follows.
-    pub journals: &'a crate::journal::OpenJournals,
+    pub journals: &'a crate::journal::KeyJournals,
     /// Work for other threads.
     pub offloaded: &'a mut Vec<OffloadedWork>,
     /// Traced requests.
-    pub traces: &'a mut Traces,
+    pub traces: &'a mut RequestTraces,
     /// Who wants to know of writes.
     pub notices: Option<&'a WriteNotifier>,
 }
@@ -265,7 +265,7 @@ pub struct Replica {
     pub id: ReplicaId,
     store: StoreId,
     /// The raft state machine.
-    pub raw: RawNode<GroupStorage>,
+    pub raw: RawNode<RaftStorage>,
     /// `None` while uninitialised: created by a message, waiting for a snapshot or a split.
     pub descriptor: Option<RangeDescriptor>,
     /// Applied state, including entries whose batch this round has yet to write.
@@ -278,13 +278,13 @@ pub struct Replica {
     /// of streams (clock-covers-writes), and expires nothing (time-decided-once, E10).
     clock_ms: u64,
     in_ready: Option<ReadyInProgress>,
-    cell: Arc<RangeCell>,
+    cell: Arc<SharedRangeState>,
     metrics: Arc<Metrics>,
     pending_writes: PendingWrites,
     pending: VecDeque<PendingReply>,
     /// The applied index and the last one, when clients were last [told to wait](Self::tell_at_work).
     told_at: (u64, u64),
-    waiting: VecDeque<Waiter>,
+    waiting: VecDeque<ReceivedRequest>,
     /// Request streams of which a request has not fitted into a queue. Their earlier requests may still wait there.
     overflowed: RejectedStreams,
     /// Index of a proposed split or step of a merge. Nothing is proposed until it is applied
@@ -313,9 +313,9 @@ pub struct Replica {
     /// While uninitialised: the newest `conf_version` at which a member sent this replica a message.
     member_at: u64,
     promises: LeasePromises,
-    campaign: Campaign,
+    campaign: ElectionState,
     sleep: QuiesceState,
-    check: check::ConsistencyCheckState,
+    check: consistency_check::ConsistencyCheckState,
 }
 
 impl Replica {
@@ -324,9 +324,9 @@ impl Replica {
     pub fn new(
         range: RangeId,
         id: ReplicaId,
-        storage: GroupStorage,
+        storage: RaftStorage,
         descriptor: Option<RangeDescriptor>,
-        cell: Arc<RangeCell>,
+        cell: Arc<SharedRangeState>,
         metrics: Arc<Metrics>,
         config: &Config,
         election_ticks: usize,
@@ -370,9 +370,9 @@ impl Replica {
             last_contact_ns: now.mono_ns,
             member_at: 0,
             promises: LeasePromises::new(config),
-            campaign: Campaign::after(election_ticks),
+            campaign: ElectionState::after(election_ticks),
             sleep: QuiesceState::default(),
-            check: check::ConsistencyCheckState::default(),
+            check: consistency_check::ConsistencyCheckState::default(),
         };
         if let Some(d) = descriptor {
             replica.set_descriptor(d);
@@ -405,7 +405,7 @@ impl Replica {
     }
 
     /// The published cell.
-    pub fn cell(&self) -> &Arc<RangeCell> {
+    pub fn cell(&self) -> &Arc<SharedRangeState> {
         &self.cell
     }
 
@@ -563,7 +563,7 @@ impl Replica {
     }
 
     /// Refuses a request, and counts the reason.
-    fn refuse(&self, waiter: Waiter, reason: Refusal, error: RequestError) {
+    fn refuse(&self, waiter: ReceivedRequest, reason: Refusal, error: RequestError) {
         self.metrics.refused.of(reason).increment();
         waiter.complete(Err(error));
     }
@@ -778,7 +778,7 @@ impl Replica {
             };
             p.sink.complete(p.token, response);
         }
-        let mut waiters: Vec<Waiter> = self.waiting.drain(..).collect();
+        let mut waiters: Vec<ReceivedRequest> = self.waiting.drain(..).collect();
         waiters.extend(self.merges.asked.drain(..).map(|(waiter, _)| waiter));
         if let Some(mut lead) = self.lead.take() {
             if let Some(drive) = lead.merge.take() {

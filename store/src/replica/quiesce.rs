@@ -24,7 +24,7 @@ use super::{LeaderState, Replica};
 use crate::bugs::{self, Bug};
 use crate::config::Config;
 use crate::event::ClockReading;
-use crate::wire::{Envelope, EnvelopePayload};
+use crate::wire::{EnvelopePayload, RaftEnvelope};
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
 use rangekv_proto::{ReplicaId, StoreId};
@@ -141,7 +141,7 @@ impl Replica {
     }
 
     /// Quiesces the group. Returns the messages for the replicas on live stores.
-    pub fn quiesce(&mut self, is_live: &dyn Fn(StoreId) -> bool) -> Vec<(StoreId, Envelope)> {
+    pub fn quiesce(&mut self, is_live: &dyn Fn(StoreId) -> bool) -> Vec<(StoreId, RaftEnvelope)> {
         let log = &self.raw.raft.raft_log;
         let at = QuiescePoint {
             term: self.raw.raft.term,
@@ -223,8 +223,8 @@ impl Replica {
     }
 
     /// Builds an envelope for another replica of the group.
-    pub(crate) fn say(&self, to: ReplicaId, payload: EnvelopePayload) -> Envelope {
-        Envelope {
+    pub(crate) fn say(&self, to: ReplicaId, payload: EnvelopePayload) -> RaftEnvelope {
+        RaftEnvelope {
             range: self.range,
             from: self.id,
             to,

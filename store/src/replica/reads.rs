@@ -10,7 +10,7 @@
 //! A ReadIndex round begins only after the requests that it serves have arrived. Its context is
 //! never used again, in any process (read-context-used-once, I13; etcd#20418).
 
-use super::{ReadRound, Replica, ReplicaContext, WaitingRead};
+use super::{ReadIndexRound, Replica, ReplicaContext, WaitingRead};
 use raft::ReadState;
 
 impl Replica {
@@ -60,7 +60,7 @@ impl Replica {
         context.extend_from_slice(&ctx.counter.to_be_bytes());
         let reads = std::mem::take(&mut lead.reads);
         let seen = reads.iter().filter_map(|held| held.answer.as_ref());
-        lead.rounds.push_back(ReadRound {
+        lead.rounds.push_back(ReadIndexRound {
             context: context.clone(),
             sent_ns: now,
             index: None,

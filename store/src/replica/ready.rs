@@ -36,12 +36,12 @@ use super::{Completions, InflightProposal, Replica, ReplicaContext};
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
 use crate::event::{ClockReading, Outbox, SnapshotToSend};
-use crate::log::{SharedLog, Tombstone};
+use crate::log::{ReplicaTombstone, SharedLog};
 use crate::meta::MergeTombstone;
 use crate::metrics::MessageDrop;
 use crate::notices::WrittenKeys;
-use crate::storage::SnapshotData;
-use crate::wire::{Envelope, EnvelopePayload};
+use crate::raft_storage::SnapshotRangeInfo;
+use crate::wire::{EnvelopePayload, RaftEnvelope};
 use raft::eraftpb::{Message, MessageType};
 use raft::{LightReady, Ready};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId};
@@ -104,7 +104,7 @@ pub struct RoundOutput<'a> {
     /// Ranges whose role in a merge has changed, or whose next entry is the commit of one.
     pub noted: Vec<RangeId>,
     /// Destroyed replicas of this store.
-    pub tombstones: &'a BTreeMap<RangeId, Tombstone>,
+    pub tombstones: &'a BTreeMap<RangeId, ReplicaTombstone>,
     /// Ranges that were absorbed on this store. They get their tombstones only when that is durable.
     pub merged: &'a BTreeMap<RangeId, MergeTombstone>,
 }
@@ -453,10 +453,10 @@ impl Replica {
             };
             // The bounds that the prepared state has. A split or a merge may have been applied since.
             let range = prepared.is_some().then(|| {
-                let data = SnapshotData::decode(&m.get_snapshot().data);
+                let data = SnapshotRangeInfo::decode(&m.get_snapshot().data);
                 data.expect("this replica made it").descriptor
             });
-            let envelope = Envelope {
+            let envelope = RaftEnvelope {
                 bounds,
                 ..self.say(to, EnvelopePayload::Raft(m))
             };

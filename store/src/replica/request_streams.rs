@@ -12,7 +12,7 @@
 //! - A queued request is older than those of its request stream in `Replica::waiting`.
 //! - Nothing waits for a queued request, except later ones of its request stream. So no cycle can form.
 
-use super::{LeaderState, Replica, ReplicaContext, Waiter};
+use super::{LeaderState, ReceivedRequest, Replica, ReplicaContext};
 use crate::bugs::{self, Bug};
 use crate::metrics::Refusal;
 use rangekv_proto::{RejectedStreams, RequestStreamTag};
@@ -32,7 +32,7 @@ pub(super) struct RequestStreams {
 struct StalledStream {
     /// The place in the lock table of the request that stalls the request stream.
     place: u64,
-    queue: VecDeque<Waiter>,
+    queue: VecDeque<ReceivedRequest>,
 }
 
 impl RequestStreams {
@@ -60,7 +60,7 @@ impl RequestStreams {
 
     /// Takes back a request that has lost its place in the lock table. It goes before its request stream's queue. Returns it if it has
     /// stalled no request stream.
-    pub fn requeue(&mut self, waiter: Waiter) -> Option<Waiter> {
+    pub fn requeue(&mut self, waiter: ReceivedRequest) -> Option<ReceivedRequest> {
         let connection = waiter.request.request_stream.connection();
         let Some(stalled) = connection.and_then(|it| self.stalled.get_mut(&it)) else {
             return Some(waiter);
@@ -71,7 +71,7 @@ impl RequestStreams {
     }
 
     /// Removes the requests that are queued behind the one with this tag.
-    pub fn take_queue(&mut self, tag: RequestStreamTag) -> VecDeque<Waiter> {
+    pub fn take_queue(&mut self, tag: RequestStreamTag) -> VecDeque<ReceivedRequest> {
         let stalled = tag.connection().and_then(|it| self.stalled.remove(&it));
         let queue = stalled.unwrap_or_default().queue;
         self.queued -= queue.len();
@@ -89,12 +89,12 @@ impl RequestStreams {
     }
 
     /// All queued requests.
-    pub fn waiters(&self) -> impl Iterator<Item = &Waiter> {
+    pub fn waiters(&self) -> impl Iterator<Item = &ReceivedRequest> {
         self.stalled.values().flat_map(|stalled| &stalled.queue)
     }
 
     /// All queued requests, each request stream in its order.
-    pub fn into_waiters(self) -> impl Iterator<Item = Waiter> {
+    pub fn into_waiters(self) -> impl Iterator<Item = ReceivedRequest> {
         self.stalled.into_values().flat_map(|stalled| stalled.queue)
     }
 }
@@ -102,8 +102,9 @@ impl RequestStreams {
 impl LeaderState {
     /// Whether the request that has stalled this request stream has ended.
     fn may_resume(&self, connection: NonZeroU64, stalled: &StalledStream) -> bool {
-        let is_its =
-            |waiter: &Waiter| waiter.request.request_stream.connection() == Some(connection);
+        let is_its = |waiter: &ReceivedRequest| {
+            waiter.request.request_stream.connection() == Some(connection)
+        };
         self.table.touched(stalled.place).is_none() && !self.slow.at_work().any(is_its)
     }
 
@@ -126,8 +127,8 @@ impl Replica {
     pub(super) fn enter_request_stream(
         &mut self,
         ctx: &ReplicaContext<'_>,
-        waiter: Waiter,
-    ) -> Option<Waiter> {
+        waiter: ReceivedRequest,
+    ) -> Option<ReceivedRequest> {
         let streams = self.request_streams();
         if streams.stalled.is_empty() && streams.rejected.is_empty() {
             return Some(waiter);
@@ -139,8 +140,8 @@ impl Replica {
     fn enter_disturbed_stream(
         &mut self,
         ctx: &ReplicaContext<'_>,
-        waiter: Waiter,
-    ) -> Option<Waiter> {
+        waiter: ReceivedRequest,
+    ) -> Option<ReceivedRequest> {
         let streams = self.request_streams();
         let connection = waiter.request.request_stream.connection();
         match connection.and_then(|it| streams.stalled.get_mut(&it)) {
@@ -154,7 +155,7 @@ impl Replica {
         None
     }
 
-    fn unless_rejected(&mut self, waiter: Waiter) -> Option<Waiter> {
+    fn unless_rejected(&mut self, waiter: ReceivedRequest) -> Option<ReceivedRequest> {
         let streams = self.request_streams();
         let Some(error) = streams.rejected.refusal(waiter.request.request_stream) else {
             return Some(waiter);
@@ -189,7 +190,7 @@ impl Replica {
     }
 
     /// The next request of a stalled request stream, if it may be handled now. A stream without requests is stalled no longer.
-    fn next_in_request_stream(&mut self, connection: NonZeroU64) -> Option<Waiter> {
+    fn next_in_request_stream(&mut self, connection: NonZeroU64) -> Option<ReceivedRequest> {
         if self.blocked() || self.in_ready.is_some() {
             return None;
         }

@@ -31,34 +31,34 @@
 //!   that have begun, and no further one begins meanwhile (`Replica::yields`). A request to change its members or leader
 //!   has its turn between two writes that travel in chunks.
 
-use super::evaluate::Evaluation;
-use super::large_write::{LargeWrite, WriteForm};
+use super::evaluate::EvaluatedCommand;
+use super::large_write::{LargeWrite, WholeOrChunked};
 use super::lock_table::{
-    AccessSet, LockAccess, LockHolder, LockMode, LockRequester, ReadyRequest, NEW,
+    AccessSet, LockAccess, LockHolder, LockMode, LockRequester, UnblockedRequest, NEW,
 };
 use super::logical_clock::{LogicalClock, SEEDS};
 use super::pending_chunks::UnwrittenChunks;
 use super::read_write_set::{name, AccessTrackingView};
-use super::txn::vote::{ParticipantOutcome, ParticipantTask};
-use super::{LeaderState, Replica, ReplicaContext, Waiter};
+use super::txn::prepare::{ParticipantOutcome, ParticipantTask};
+use super::{LeaderState, ReceivedRequest, Replica, ReplicaContext};
 use crate::config::Config;
 use crate::engine::Snapshot;
 use crate::event::{is_refusable, ClockReading, OffloadedWork};
-use crate::locks::Attempt;
 use crate::measure::activity::ServedCommands;
 use crate::meta::MergeRole;
 use crate::metrics::{Metrics, Refusal};
 use crate::notices::NOTES;
 use crate::payload::WriteLimits;
 use crate::pending_writes::PendingWrites;
+use crate::txn_records::Attempt;
 use crate::watch::{self, WatchTable};
 use bytes::Bytes;
-use rangekv_model::eval::{ClearPolicy, Context, Evaluator, Txn, SEED_STEP};
-use rangekv_model::footprint::Footprint;
-use rangekv_model::memory::{guarded, is_safe, MemoryCheck, MeteredView};
+use rangekv_model::eval::{ClearSpanPolicy, EvalContext, Evaluator, Txn, SEED_STEP};
+use rangekv_model::footprint::KeyFootprint;
+use rangekv_model::memory::{guarded, is_safe, MemoryCheck, MemoryMeteredView};
 use rangekv_model::time_budget::now_ns;
 use rangekv_proto::{
-    ClusterVersion, RangeId, RequestBody, RequestError, RequestStreamTag, UserTag, WriteId,
+    ClusterVersion, RangeId, RequestBody, RequestError, RequestStreamTag, UserNameHash, WriteId,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -80,7 +80,7 @@ pub(super) enum SlowTask {
 /// An evaluation for another thread.
 pub struct SlowEvaluation {
     /// Whose share of the node it takes.
-    pub user: UserTag,
+    pub user: UserNameHash,
     /// Alive until the evaluation is cancelled. From then on, [`run`](Self::run) evaluates nothing.
     pub wanted: Weak<()>,
     of: (RangeId, u64, u64),
@@ -125,9 +125,9 @@ enum SlowTaskOutput {
 }
 
 struct SlowCommandOutput {
-    evaluation: Evaluation,
+    evaluation: EvaluatedCommand,
     cleared: Vec<(Bytes, Bytes)>,
-    footprint: Footprint,
+    footprint: KeyFootprint,
     steps: u64,
     touched: AccessSet,
     is_handed_back: bool,
@@ -153,7 +153,7 @@ impl SlowEvaluation {
 
     fn evaluate(self) -> SlowTaskOutput {
         let (range, term, _) = self.of;
-        let context = Context {
+        let context = EvalContext {
             now_ms: self.now_ms,
             uncertainty_ms: self.uncertainty_ms,
             latest_ms: self.latest_ms,
@@ -166,7 +166,7 @@ impl SlowEvaluation {
         let (model, limits) = (&*self.model, self.limits);
         let applied = self.unwritten.over(&*self.state);
         let view = self.pending_writes.over(&applied);
-        let view = MeteredView(&view);
+        let view = MemoryMeteredView(&view);
         let remembered = self.memory.over(range, self.bounds_version, term);
         let (activity, began_ns) = (&self.metrics.activity, now_ns());
         let took_ns = || now_ns().saturating_sub(began_ns);
@@ -182,7 +182,7 @@ impl SlowEvaluation {
                     let behind = self.locks.partition_point(|(lock_key, _)| lock_key < from);
                     self.locks.get(behind).map(|(lock_key, _)| lock_key.clone())
                 };
-                let clearing = self.clears_from.map(|records_min| ClearPolicy {
+                let clearing = self.clears_from.map(|records_min| ClearSpanPolicy {
                     records_min,
                     held: &held,
                 });
@@ -201,9 +201,9 @@ impl SlowEvaluation {
                 let served = ServedCommands::one(&command, &reply, has_written, steps, took_ns());
                 activity.observe(model, self.seed, served);
                 let touched = touching.into_touched(&writes);
-                let evaluation = Evaluation {
+                let evaluation = EvaluatedCommand {
                     reply,
-                    written: WriteForm::new(writes, Some(model), limits),
+                    written: WholeOrChunked::new(writes, Some(model), limits),
                     watched,
                     latest_ms: self.latest_ms,
                     lookups,
@@ -245,13 +245,13 @@ pub(super) struct SlowWork {
 
 /// See [`Replica::change_after_slow_writes`].
 struct DeferredAdminChange {
-    waiter: Waiter,
+    waiter: ReceivedRequest,
     bounds: bool,
 }
 
 struct RunningEvaluation {
     number: u64,
-    waiter: Waiter,
+    waiter: ReceivedRequest,
     /// See [`SlowEvaluation::wanted`].
     wanted: Option<Arc<()>>,
     /// The command is expected to write nothing.
@@ -266,7 +266,7 @@ struct RunningEvaluation {
     began_ns: u64,
     /// The newest entry that the evaluation has seen.
     seen: u64,
-    /// The evaluation's [`Context::latest_ms`].
+    /// The evaluation's [`EvalContext::latest_ms`].
     latest_ms: u64,
 }
 
@@ -292,7 +292,7 @@ impl SlowWork {
     }
 
     /// Whether a request finds no room among `count_max` evaluations. Each user has room for one.
-    fn is_full_for(&self, waiter: &Waiter, count_max: usize) -> bool {
+    fn is_full_for(&self, waiter: &ReceivedRequest, count_max: usize) -> bool {
         let is_own = |it: &RunningEvaluation| {
             it.waiter.request.request_stream.user() == waiter.request.request_stream.user()
         };
@@ -342,7 +342,7 @@ impl SlowWork {
     }
 
     /// The requests that are worked on.
-    pub(super) fn at_work(&self) -> impl Iterator<Item = &Waiter> {
+    pub(super) fn at_work(&self) -> impl Iterator<Item = &ReceivedRequest> {
         let running = self.running.iter().map(|running| &running.waiter);
         running.chain(self.large.iter().map(|large| &large.waiter))
     }
@@ -353,7 +353,7 @@ impl SlowWork {
     }
 
     /// Ends all evaluations. Returns their requests and those that wait for them.
-    pub fn into_waiters(self) -> impl Iterator<Item = Waiter> {
+    pub fn into_waiters(self) -> impl Iterator<Item = ReceivedRequest> {
         let running = self.running.into_iter().map(|running| running.waiter);
         let changes = self.changes.into_iter().map(|change| change.waiter);
         running.chain(changes)
@@ -365,7 +365,7 @@ impl Replica {
     pub(super) fn offload_evaluation(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         work: SlowTask,
     ) {
         let lead = self.lead.as_ref().expect("only a leader evaluates");
@@ -399,10 +399,10 @@ impl Replica {
     fn hold_for_participant(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         model: &dyn Evaluator,
         task: &ParticipantTask,
-    ) -> Option<(Waiter, Vec<Bytes>)> {
+    ) -> Option<(ReceivedRequest, Vec<Bytes>)> {
         let yields = self.yields(ctx.now);
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         if yields || lead.slow.is_full_for(&waiter, ctx.config.waiting_max) {
@@ -425,11 +425,11 @@ impl Replica {
     fn hold_named(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         model: &dyn Evaluator,
         command: &Bytes,
         reads: bool,
-    ) -> Option<(Waiter, Vec<Bytes>)> {
+    ) -> Option<(ReceivedRequest, Vec<Bytes>)> {
         let yields = !reads && self.yields(ctx.now);
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         // The lock keys that an earlier evaluation has found count as well.
@@ -477,7 +477,7 @@ impl Replica {
     fn start_offloaded(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        mut waiter: Waiter,
+        mut waiter: ReceivedRequest,
         work: SlowTask,
         model: Arc<dyn Evaluator>,
         reads: bool,
@@ -562,7 +562,7 @@ impl Replica {
     pub(super) fn wait_behind(
         &mut self,
         ctx: &ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         touched: AccessSet,
         is_slow: bool,
     ) {
@@ -637,7 +637,10 @@ impl Replica {
     ///
     /// Each queue of a replica must ask here. Admission control has seen its requests only when they came, and thousands of them
     /// may each get a copy of a large value in one round.
-    pub(crate) fn unless_out_of_memory(&mut self, waiter: Waiter) -> Option<Waiter> {
+    pub(crate) fn unless_out_of_memory(
+        &mut self,
+        waiter: ReceivedRequest,
+    ) -> Option<ReceivedRequest> {
         if is_safe(0) || !is_refusable(&waiter.request) {
             return Some(waiter);
         }
@@ -645,7 +648,7 @@ impl Replica {
         None
     }
 
-    fn refuse_for_memory(&mut self, waiter: Waiter, of: Option<Attempt>) {
+    fn refuse_for_memory(&mut self, waiter: ReceivedRequest, of: Option<Attempt>) {
         if let Some(of) = of {
             self.drop_steps(of);
         }
@@ -734,7 +737,7 @@ impl Replica {
     }
 
     /// Refuses a participant of a transaction that would be slow while the range is about to change. Its gateway tries again.
-    pub(super) fn turn_away(&mut self, waiter: Waiter, attempt: Attempt) {
+    pub(super) fn turn_away(&mut self, waiter: ReceivedRequest, attempt: Attempt) {
         self.drop_steps(attempt);
         let why = format!("range {} is about to change", self.range);
         let error = RequestError::backpressure(why, 50);
@@ -778,7 +781,7 @@ impl Replica {
     pub(crate) fn change_after_slow_writes(
         &mut self,
         ctx: &ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         bounds: bool,
     ) {
         let lead = self.lead.as_mut().expect("only a leader changes its range");
@@ -831,12 +834,13 @@ impl Replica {
                 break;
             }
             let lead = self.lead.as_mut().expect("others are blocked");
-            let Some(ReadyRequest { request, place }) = lead.table.next_turn(may_be_slow) else {
+            let Some(UnblockedRequest { request, place }) = lead.table.next_turn(may_be_slow)
+            else {
                 break;
             };
             let is_participant = matches!(request.request.body, RequestBody::Txn(_));
             if let Some(request) = self.unless_out_of_memory(request) {
-                self.admit(ctx, Waiter { place, ..request }, false);
+                self.admit(ctx, ReceivedRequest { place, ..request }, false);
             }
             if let Some((since_ns, lock_key)) =
                 self.lead.as_mut().and_then(|l| l.table.end_turn(place))
@@ -865,7 +869,7 @@ impl Replica {
                 continue;
             };
             let running_ms = ctx.now.mono_ns.saturating_sub(running.began_ns) / 1_000_000;
-            let refusal = |waiter: &Waiter| {
+            let refusal = |waiter: &ReceivedRequest| {
                 ctx.metrics.held_up.add(u64::from(running_ms >= 5_000));
                 let command = waiter.request.body.command();
                 let (.., waiting) = command.filter(|(of, ..)| *of == evaluator)?;
@@ -918,7 +922,7 @@ impl Replica {
     }
 }
 
-fn model_of(ctx: &ReplicaContext<'_>, waiter: &Waiter) -> Arc<dyn Evaluator> {
+fn model_of(ctx: &ReplicaContext<'_>, waiter: &ReceivedRequest) -> Arc<dyn Evaluator> {
     let Some((evaluator, ..)) = waiter.request.body.command() else {
         unreachable!("only commands are evaluated");
     };

@@ -23,7 +23,7 @@ const LEAVING: ReplicaId = ReplicaId(1);
 
 /// A message from one replica to another.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Envelope {
+pub struct RaftEnvelope {
     /// The range that both replicas belong to.
     pub range: RangeId,
     /// The sending replica.
@@ -38,7 +38,7 @@ pub struct Envelope {
     pub payload: EnvelopePayload,
 }
 
-/// The contents of an [`Envelope`].
+/// The contents of an [`RaftEnvelope`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum EnvelopePayload {
     /// A raft message. A MsgSnapshot is sent without its records, which travel separately.
@@ -92,10 +92,10 @@ pub(crate) fn asks_for_vote(message: &Message) -> bool {
     matches!(message.get_msg_type(), MsgRequestVote | MsgRequestPreVote)
 }
 
-impl Envelope {
+impl RaftEnvelope {
     /// Wraps a message from store to store, which concerns no replica.
     pub fn of_store(payload: EnvelopePayload) -> Self {
-        Envelope {
+        RaftEnvelope {
             range: RangeId(0),
             from: ReplicaId(0),
             to: ReplicaId(0),
@@ -107,7 +107,7 @@ impl Envelope {
 }
 
 /// Encodes the envelopes of one frame, in order.
-pub fn encode<'a>(envelopes: impl IntoIterator<Item = &'a Envelope>) -> Bytes {
+pub fn encode<'a>(envelopes: impl IntoIterator<Item = &'a RaftEnvelope>) -> Bytes {
     let mut out = Vec::with_capacity(256);
     for e in envelopes {
         encode_one(&mut out, e);
@@ -116,7 +116,7 @@ pub fn encode<'a>(envelopes: impl IntoIterator<Item = &'a Envelope>) -> Bytes {
 }
 
 /// Appends one envelope.
-pub fn encode_one(out: &mut Vec<u8>, e: &Envelope) {
+pub fn encode_one(out: &mut Vec<u8>, e: &RaftEnvelope) {
     let (mut to, mut epoch) = (e.to, e.epoch);
     if let EnvelopePayload::Keepalive {
         leaving,
@@ -167,7 +167,7 @@ pub fn encode_one(out: &mut Vec<u8>, e: &Envelope) {
 }
 
 /// The reverse of [`encode`].
-pub fn decode(mut bytes: Bytes) -> Result<Vec<Envelope>, CorruptBytes> {
+pub fn decode(mut bytes: Bytes) -> Result<Vec<RaftEnvelope>, CorruptBytes> {
     let mut envelopes = Vec::new();
     while bytes.has_remaining() {
         let range = RangeId(get_varint(&mut bytes)?);
@@ -228,7 +228,7 @@ pub fn decode(mut bytes: Bytes) -> Result<Vec<Envelope>, CorruptBytes> {
             EnvelopePayload::Keepalive { .. } => (ReplicaId(0), Epoch::default()),
             _ => (to, epoch),
         };
-        envelopes.push(Envelope {
+        envelopes.push(RaftEnvelope {
             range,
             from,
             to,
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn keepalives_are_read_by_programs_of_all_ages() {
         let keepalive = |leaving, clock_ms, disk_full| {
-            Envelope::of_store(EnvelopePayload::Keepalive {
+            RaftEnvelope::of_store(EnvelopePayload::Keepalive {
                 boot_id: 7,
                 leaving,
                 clock_ms,

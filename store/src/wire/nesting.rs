@@ -8,13 +8,13 @@ use raft::eraftpb::{Entry, EntryType};
 use rangekv_proto::varint;
 
 /// The fields of a message that are messages themselves, by number. See `eraftpb.proto`.
-struct MessageSchema(&'static [(u64, MessageSchema)]);
+struct ProtobufSchema(&'static [(u64, ProtobufSchema)]);
 
-const FLAT: MessageSchema = MessageSchema(&[]);
+const FLAT: ProtobufSchema = ProtobufSchema(&[]);
 /// A snapshot has metadata, which have a configuration.
-const SNAPSHOT: MessageSchema = MessageSchema(&[(2, MessageSchema(&[(1, FLAT)]))]);
-const MESSAGE: MessageSchema = MessageSchema(&[(7, FLAT), (9, SNAPSHOT)]);
-const CONF_CHANGE_V2: MessageSchema = MessageSchema(&[(2, FLAT)]);
+const SNAPSHOT: ProtobufSchema = ProtobufSchema(&[(2, ProtobufSchema(&[(1, FLAT)]))]);
+const MESSAGE: ProtobufSchema = ProtobufSchema(&[(7, FLAT), (9, SNAPSHOT)]);
+const CONF_CHANGE_V2: ProtobufSchema = ProtobufSchema(&[(2, FLAT)]);
 
 /// Checks an encoded `Message`. The time does not depend on the size of its entries.
 pub fn check_message(bytes: &[u8]) -> Result<(), CorruptBytes> {
@@ -33,7 +33,7 @@ pub fn check_entry(entry: &Entry) -> Result<(), CorruptBytes> {
     ))
 }
 
-fn check(mut bytes: &[u8], shape: &MessageSchema) -> Option<()> {
+fn check(mut bytes: &[u8], shape: &ProtobufSchema) -> Option<()> {
     while !bytes.is_empty() {
         // The parser would drop the upper bits of a tag, and so see another field.
         let tag = number(&mut bytes).filter(|tag| *tag <= u32::MAX.into())?;

@@ -22,7 +22,7 @@ use super::{Worker, STALL_NS};
 use crate::event::{ClockReading, Event};
 use crate::payload;
 use crate::replica::Replica;
-use crate::wire::{self, Envelope, EnvelopePayload};
+use crate::wire::{self, EnvelopePayload, RaftEnvelope};
 use parking_lot::{Mutex, MutexGuard};
 use raft::eraftpb::MessageType;
 use rangekv_proto::{RangeId, ReplicaId, RequestBody};
@@ -41,11 +41,11 @@ const REQUEST_BYTES: usize = 512;
 pub struct SecondaryWorker {
     /// Held for a whole round. Taken before `mail`.
     worker: Mutex<Worker>,
-    mail: Mutex<EventInbox>,
+    mail: Mutex<SecondaryInbox>,
 }
 
 #[derive(Default)]
-struct EventInbox {
+struct SecondaryInbox {
     events: Vec<Event>,
     /// Of the commands among them.
     bytes: usize,
@@ -53,7 +53,7 @@ struct EventInbox {
     until_ns: u64,
 }
 
-impl EventInbox {
+impl SecondaryInbox {
     fn insert(&mut self, at: usize, events: Vec<Event>) {
         let bytes = |event: &Event| match event {
             Event::Request { request, .. } => match &request.body {
@@ -109,7 +109,7 @@ impl SecondaryWorker {
 }
 
 /// An assigned replica.
-struct Assignment {
+struct AssignedReplica {
     secondary: usize,
     replica: ReplicaId,
     term: u64,
@@ -117,11 +117,11 @@ struct Assignment {
 
 /// The first worker's record of its secondary workers.
 #[derive(Default)]
-pub(super) struct Assignments {
+pub(super) struct WorkerAssignments {
     secondaries: Vec<Arc<SecondaryWorker>>,
     /// So many secondary workers, from number 0 on, get assignments.
     wanted: usize,
-    assigned: BTreeMap<RangeId, Assignment>,
+    assigned: BTreeMap<RangeId, AssignedReplica>,
     /// Secondary workers that have assignments.
     holders: BTreeSet<usize>,
     /// When they stop, monotonic ns (assignments-end).
@@ -136,7 +136,7 @@ pub(super) struct Assignments {
     called: BTreeSet<usize>,
 }
 
-impl Assignments {
+impl WorkerAssignments {
     pub fn is_empty(&self) -> bool {
         self.assigned.is_empty()
     }
@@ -323,7 +323,7 @@ impl Worker {
         }
     }
 
-    fn is_plain_message(&self, envelope: &Envelope) -> bool {
+    fn is_plain_message(&self, envelope: &RaftEnvelope) -> bool {
         use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse};
         match &envelope.payload {
             EnvelopePayload::Raft(message) => {
@@ -428,7 +428,7 @@ impl Worker {
                 .iter()
                 .filter(|(_, to)| **to == number);
             let dealt = dealt.filter_map(|(range, _)| self.replicas.get(range));
-            let assignment = |r: &Replica| Assignment {
+            let assignment = |r: &Replica| AssignedReplica {
                 secondary: number,
                 replica: r.id,
                 term: r.raw.raft.term,
@@ -483,10 +483,10 @@ mod tests {
     /// The work of each secondary worker and, last, of the owner.
     fn dealt(secondaries: usize, work: &[u64]) -> Vec<u64> {
         let ranges = || (1..).map(RangeId).zip(work.iter().copied());
-        let mut assignments = Assignments {
+        let mut assignments = WorkerAssignments {
             wanted: secondaries,
             work: ranges().collect(),
-            ..Assignments::default()
+            ..WorkerAssignments::default()
         };
         assignments.deal_out();
         let mut sums = vec![0; secondaries + 1];

@@ -17,12 +17,12 @@ use super::{ctx, Worker};
 use crate::bugs::{self, Bug};
 use crate::engine::{StagedSnapshot, WriteBatch};
 use crate::event::ClockReading;
-use crate::log::{GroupLog, Tombstone};
+use crate::log::{RecoveredGroupLog, ReplicaTombstone};
 use crate::meta::{self, ApplyState, MergeRole};
 use crate::metrics::{MessageDrop, Wake};
+use crate::raft_storage::{RaftStorage, SnapshotRangeInfo};
 use crate::replica::{Replica, ReplicaContext, CAMPAIGN_TRANSFER};
-use crate::storage::{GroupStorage, SnapshotData};
-use crate::wire::{Envelope, EnvelopePayload};
+use crate::wire::{EnvelopePayload, RaftEnvelope};
 use raft::eraftpb::{Message, MessageType};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, StoreId, INITIAL_INDEX, INITIAL_TERM};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +37,7 @@ impl Worker {
         &mut self,
         now: ClockReading,
         from_store: StoreId,
-        e: Envelope,
+        e: RaftEnvelope,
         staged: Option<Box<dyn StagedSnapshot>>,
     ) {
         if self.installing.contains(&e.range) && self.is_replica(e.range, Replica::is_installing) {
@@ -141,7 +141,7 @@ impl Worker {
 
     /// Whether this message or an earlier one shows that the log has lost acknowledged entries: a heartbeat commits only what its receiver
     /// has acknowledged. Raft would panic at such a heartbeat, after each restart again.
-    fn has_lost_entries(&self, from_store: StoreId, e: &Envelope) -> bool {
+    fn has_lost_entries(&self, from_store: StoreId, e: &RaftEnvelope) -> bool {
         let heartbeat = match &e.payload {
             EnvelopePayload::Raft(it) if it.get_msg_type() == MessageType::MsgHeartbeat => Some(it),
             _ => None,
@@ -179,7 +179,7 @@ impl Worker {
     }
 
     /// Creates an uninitialised replica for a message. Returns false if it may not be created (yet).
-    fn create(&mut self, now: ClockReading, from_store: StoreId, e: &Envelope) -> bool {
+    fn create(&mut self, now: ClockReading, from_store: StoreId, e: &RaftEnvelope) -> bool {
         let Some((start, end)) = &e.bounds else {
             return false;
         };
@@ -213,12 +213,12 @@ impl Worker {
         now: ClockReading,
         range: RangeId,
         id: ReplicaId,
-        log: GroupLog,
+        log: RecoveredGroupLog,
         applied: ApplyState,
         descriptor: Option<RangeDescriptor>,
     ) {
         let initialised = descriptor.is_some();
-        let storage = GroupStorage::new(log, applied, descriptor.clone(), self.engine.clone());
+        let storage = RaftStorage::new(log, applied, descriptor.clone(), self.engine.clone());
         let cell = self.shared.cell_or_insert(range);
         let ticks = self.config.scaled((self.draw)(range));
         let mut replica = Replica::new(
@@ -261,7 +261,7 @@ impl Worker {
     fn arriving_over(&self, d: &RangeDescriptor) -> Option<RangeId> {
         let accepted = |range: &RangeId| {
             let snapshot = self.replicas.get(range)?.raw.snap()?;
-            Some(SnapshotData::decode(&snapshot.data)?.descriptor)
+            Some(SnapshotRangeInfo::decode(&snapshot.data)?.descriptor)
         };
         let mut arriving = self.installing.iter().filter_map(accepted);
         let over = arriving.find(|other| other.id != d.id && other.overlaps(d));
@@ -367,12 +367,18 @@ impl Worker {
         self.engine.flush();
     }
 
-    fn step_snapshot(&mut self, now: ClockReading, e: Envelope, staged: Box<dyn StagedSnapshot>) {
+    fn step_snapshot(
+        &mut self,
+        now: ClockReading,
+        e: RaftEnvelope,
+        staged: Box<dyn StagedSnapshot>,
+    ) {
         let EnvelopePayload::Raft(message) = e.payload else {
             return;
         };
         let (range, snapshot) = (e.range.0, message.get_snapshot());
-        let Some(SnapshotData { descriptor, .. }) = SnapshotData::decode(&snapshot.data) else {
+        let Some(SnapshotRangeInfo { descriptor, .. }) = SnapshotRangeInfo::decode(&snapshot.data)
+        else {
             return tracing::error!(range, "dropped a snapshot without a descriptor");
         };
         if descriptor.id != e.range || descriptor.replicas.iter().all(|r| r.id != e.to) {
@@ -411,7 +417,7 @@ impl Worker {
         self.dirty.insert(e.range);
     }
 
-    fn gone(&mut self, now: ClockReading, e: &Envelope) {
+    fn gone(&mut self, now: ClockReading, e: &RaftEnvelope) {
         let Some(r) = self.replicas.get(&e.range) else {
             return;
         };
@@ -425,7 +431,7 @@ impl Worker {
         }
     }
 
-    fn am_i_member(&mut self, from_store: StoreId, e: &Envelope) {
+    fn am_i_member(&mut self, from_store: StoreId, e: &RaftEnvelope) {
         let Some(r) = self.replicas.get(&e.range) else {
             return;
         };
@@ -507,7 +513,7 @@ impl Worker {
         {
             self.engine.flush();
         }
-        let tombstone = Tombstone {
+        let tombstone = ReplicaTombstone {
             replica: replica.id,
             conf_version,
         };
@@ -529,7 +535,7 @@ impl Worker {
     }
 
     /// Stages a tombstone, which is kept for ever (ids-never-reused). The caller syncs it.
-    pub(super) fn bury(&mut self, range: RangeId, tombstone: Tombstone) {
+    pub(super) fn bury(&mut self, range: RangeId, tombstone: ReplicaTombstone) {
         self.log_durable_bounds_changes();
         self.log.lock().destroy(range, tombstone);
         self.tombstones.insert(range, tombstone);

@@ -18,10 +18,10 @@ use crate::admin::merge::stores;
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
 use crate::event::{ClockReading, OffloadedWork};
-use crate::log::Tombstone;
+use crate::log::ReplicaTombstone;
 use crate::meta::{self, MergeRole, MergeTombstone};
-use crate::replica::{ReplicaContext, Waiter};
-use crate::wire::{Envelope, EnvelopePayload};
+use crate::replica::{ReceivedRequest, ReplicaContext};
+use crate::wire::{EnvelopePayload, RaftEnvelope};
 use rangekv_proto::internal::admin_command::Merge;
 use rangekv_proto::internal::merge_entry::{Abort, Step, Unfreeze};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, ReplicaId, RequestError, StoreId};
@@ -70,7 +70,13 @@ impl Worker {
         }
     }
 
-    fn begin_merge(&mut self, now: ClockReading, target: RangeId, waiter: Waiter, merge: Merge) {
+    fn begin_merge(
+        &mut self,
+        now: ClockReading,
+        target: RangeId,
+        waiter: ReceivedRequest,
+        merge: Merge,
+    ) {
         let source = RangeId(merge.source);
         if source == target {
             let why = format!("range {target} can't absorb itself");
@@ -292,7 +298,7 @@ impl Worker {
         let Some(index) = s.and_then(|s| s.frozen_at(target, begun)) else {
             return;
         };
-        let report = Envelope {
+        let report = RaftEnvelope {
             range: target,
             from,
             to,
@@ -307,7 +313,7 @@ impl Worker {
         &mut self,
         now: ClockReading,
         from: StoreId,
-        e: &Envelope,
+        e: &RaftEnvelope,
         begun: u64,
         index: u64,
     ) {
@@ -330,7 +336,7 @@ impl Worker {
     pub(super) fn was_merged(
         &mut self,
         now: ClockReading,
-        e: &Envelope,
+        e: &RaftEnvelope,
         target: RangeId,
         member: bool,
     ) {
@@ -373,11 +379,11 @@ impl Worker {
     }
 
     /// Answers a message for a range that was merged here.
-    pub(super) fn reply_merged(&mut self, to: StoreId, e: &Envelope, merged: &MergeTombstone) {
+    pub(super) fn reply_merged(&mut self, to: StoreId, e: &RaftEnvelope, merged: &MergeTombstone) {
         if to == StoreId(0) {
             return;
         }
-        let answer = Envelope {
+        let answer = RaftEnvelope {
             range: e.range,
             from: merged.replica,
             to: e.from,
@@ -514,7 +520,7 @@ impl Worker {
         for target in std::mem::take(&mut self.installing) {
             let snapshot = self.replicas.get(&target).and_then(|t| {
                 let data = &t.raw.snap()?.data;
-                crate::storage::SnapshotData::decode(data)
+                crate::raft_storage::SnapshotRangeInfo::decode(data)
             });
             let Some(snapshot) = snapshot else { continue };
             for source in self.overlapping(&snapshot.descriptor) {
@@ -563,7 +569,7 @@ impl Worker {
 
     fn bury_one(&mut self, range: RangeId) {
         let m = &self.merged[&range];
-        let tombstone = Tombstone {
+        let tombstone = ReplicaTombstone {
             replica: m.replica,
             conf_version: m.source.epoch.conf_version,
         };

@@ -18,36 +18,36 @@
 mod assignments;
 mod backup;
 mod lifecycle;
-mod measure;
+mod log_truncation;
 mod merge;
 mod quiesce;
 mod recovery;
+mod round_metrics;
 pub mod stall;
 mod start_check;
-mod truncate;
 
 pub use assignments::{AssignedRound, SecondaryWorker};
 pub use start_check::{check_start, StartError};
 
-use self::assignments::Assignments;
-use self::measure::{lap, observe};
+use self::assignments::WorkerAssignments;
 use self::quiesce::PeerStores;
+use self::round_metrics::{lap, observe};
 use crate::bugs::{self, Bug};
 use crate::clocks::ClusterClock;
 use crate::config::{Config, ElectionTimeoutSource};
 use crate::engine::{StateEngine, WriteBatch};
 use crate::event::{ClockReading, Event, OffloadedWork, Outbox};
-use crate::log::{GroupLog, SharedLog, SyncJob, Tombstone};
+use crate::log::{RecoveredGroupLog, ReplicaTombstone, SharedLog, SyncJob};
 use crate::meta::{MergeRole, MergeTombstone};
 use crate::metrics::{MessageDrop, Refusal, SnapshotEvent, Wake};
 use crate::notices::{self, WrittenKeys};
 use crate::replica::ready::RoundOutput;
-use crate::replica::txn::OrphanedAttempt;
-use crate::replica::{Completions, Replica, ReplicaContext, Waiter, NEW};
+use crate::replica::txn::OrphanedTxnAttempt;
+use crate::replica::{Completions, ReceivedRequest, Replica, ReplicaContext, NEW};
 use crate::shared::StoreShared;
 use crate::timing;
-use crate::trace::Traces;
-use crate::wire::Envelope;
+use crate::trace::RequestTraces;
+use crate::wire::RaftEnvelope;
 use parking_lot::Mutex;
 use rangekv_model::eval::Evaluator;
 use rangekv_proto::{
@@ -89,7 +89,7 @@ impl Evaluators {
 
 /// A driver's view of one replica. `D` is its descriptor, or a reference to it.
 #[derive(Clone, Debug)]
-pub struct GroupView<D = RangeDescriptor> {
+pub struct ReplicaSummary<D = RangeDescriptor> {
     /// The range that the replica belongs to.
     pub range: RangeId,
     /// This store's replica.
@@ -124,10 +124,10 @@ pub struct GroupView<D = RangeDescriptor> {
     pub transactions: usize,
 }
 
-impl<D> GroupView<D> {
+impl<D> ReplicaSummary<D> {
     #[inline]
     fn new(r: &Replica, descriptor: Option<D>, now: ClockReading) -> Self {
-        GroupView {
+        ReplicaSummary {
             range: r.range,
             replica: r.id,
             descriptor,
@@ -158,13 +158,13 @@ const AT_WORK_NS: u64 = 500_000_000;
 /// The owner of a store's replicas, which handles their events and runs their rounds.
 pub struct Worker {
     config: Config,
-    timeouts: timing::TimeoutChanges,
+    timeouts: timing::ElectionTimeouts,
     draw: ElectionTimeoutSource,
     engine: Arc<dyn StateEngine>,
     log: Arc<SharedLog>,
     /// Held while a round's batch is written: marks and the write buffer have one writer at a time.
     applying: Arc<Mutex<()>>,
-    assignments: Assignments,
+    assignments: WorkerAssignments,
     /// When the last round ended, or that of a worker from which replicas have come.
     latest: ClockReading,
     /// It has only borrowed its replicas.
@@ -172,11 +172,11 @@ pub struct Worker {
     shared: Arc<StoreShared>,
     evaluators: Evaluators,
     replicas: BTreeMap<RangeId, Replica>,
-    tombstones: BTreeMap<RangeId, Tombstone>,
+    tombstones: BTreeMap<RangeId, ReplicaTombstone>,
     /// Groups found in the log whose range has no descriptor yet (descriptor-before-start, I6).
-    dormant: BTreeMap<RangeId, GroupLog>,
+    dormant: BTreeMap<RangeId, RecoveredGroupLog>,
     /// First vote requests for ranges that a split is about to create here, by range.
-    parked: BTreeMap<RangeId, (StoreId, Envelope)>,
+    parked: BTreeMap<RangeId, (StoreId, RaftEnvelope)>,
     dirty: BTreeSet<RangeId>,
     /// Replicas that are not quiesced, and so are ticked.
     awake: BTreeSet<RangeId>,
@@ -184,7 +184,7 @@ pub struct Worker {
     clocks: ClusterClock,
     /// Stores that have asked for votes since the last round.
     candidates: BTreeSet<StoreId>,
-    outbox: Vec<(StoreId, Envelope)>,
+    outbox: Vec<(StoreId, RaftEnvelope)>,
     /// Ranges born in this round.
     born: Vec<RangeDescriptor>,
     /// Ranges whose role in a merge has changed in this round.
@@ -196,7 +196,7 @@ pub struct Worker {
     /// A merge can go on.
     poked: bool,
     /// Messages that wait for the next sync.
-    after_sync: Vec<(StoreId, Envelope)>,
+    after_sync: Vec<(StoreId, RaftEnvelope)>,
     /// The log needs a sync in this round to remove segments.
     wants_sync: bool,
     /// Ranges that were merged into others on this store.
@@ -216,7 +216,7 @@ pub struct Worker {
     /// Work for other threads. It leaves with the next outbox.
     offloaded: Vec<OffloadedWork>,
     /// Transactions that somebody should end.
-    orphans: Vec<OrphanedAttempt>,
+    orphans: Vec<OrphanedTxnAttempt>,
     draining: bool,
     durable_generation: Option<u64>,
     /// The size of the store's data, as last measured.
@@ -235,7 +235,7 @@ pub struct Worker {
     /// The same for entries that another thread syncs, by the sequence of the sync job.
     staged_before: VecDeque<(u64, Option<u64>)>,
     /// Traced requests under way.
-    traces: Traces,
+    traces: RequestTraces,
 }
 
 /// The durability of a round's log writes.
@@ -318,7 +318,7 @@ impl Worker {
                 }
                 self.request(
                     now,
-                    Waiter {
+                    ReceivedRequest {
                         request,
                         sink,
                         token,
@@ -421,7 +421,7 @@ impl Worker {
         }
     }
 
-    fn request(&mut self, now: ClockReading, waiter: Waiter) {
+    fn request(&mut self, now: ClockReading, waiter: ReceivedRequest) {
         let range = waiter.request.range;
         self.taken.requests += 1;
         self.note_contact(range);
@@ -790,9 +790,9 @@ impl Worker {
     }
 
     /// All replicas, those assigned to secondary workers included, by range id.
-    pub fn groups(&self, now: ClockReading) -> Vec<GroupView> {
+    pub fn groups(&self, now: ClockReading) -> Vec<ReplicaSummary> {
         let mut all = Vec::new();
-        self.each_replica(|r| all.push(GroupView::new(r, r.descriptor.clone(), now)));
+        self.each_replica(|r| all.push(ReplicaSummary::new(r, r.descriptor.clone(), now)));
         all.sort_by_key(|group| group.range);
         all
     }
@@ -801,9 +801,9 @@ impl Worker {
     pub fn each_group(
         &self,
         now: ClockReading,
-        mut visit: impl FnMut(&GroupView<&RangeDescriptor>),
+        mut visit: impl FnMut(&ReplicaSummary<&RangeDescriptor>),
     ) {
-        self.each_replica(|r| visit(&GroupView::new(r, r.descriptor.as_ref(), now)));
+        self.each_replica(|r| visit(&ReplicaSummary::new(r, r.descriptor.as_ref(), now)));
     }
 
     fn each_replica(&self, mut visit: impl FnMut(&Replica)) {

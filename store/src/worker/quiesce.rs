@@ -19,13 +19,13 @@ use super::Worker;
 use crate::bugs::{self, Bug};
 use crate::config::Config;
 use crate::event::{ClockReading, Outbox};
-use crate::locks::Attempt;
 use crate::metrics::Wake;
 use crate::replica::quiesce::QuiescePoint;
-use crate::replica::txn::GatewayState;
+use crate::replica::txn::GatewayLiveness;
 use crate::replica::Replica;
 use crate::shared::PeerLiveness;
-use crate::wire::{Envelope, EnvelopePayload};
+use crate::txn_records::Attempt;
+use crate::wire::{EnvelopePayload, RaftEnvelope};
 use raft::eraftpb::Message;
 use rangekv_proto::{RangeId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,29 +93,29 @@ pub(super) fn gateway(
     config: &Config,
     attempt: Attempt,
     since_ns: u64,
-) -> GatewayState {
+) -> GatewayLiveness {
     if attempt.store == config.store {
         return if attempt.boot == config.boot_id {
-            GatewayState::Alive
+            GatewayLiveness::Alive
         } else {
-            GatewayState::Gone
+            GatewayLiveness::Gone
         };
     }
     let Some(n) = neighbours.get(&attempt.store) else {
-        return GatewayState::Alive;
+        return GatewayLiveness::Alive;
     };
     let is_other = n.boot_id.is_some_and(|boot| boot != attempt.boot);
     if is_other && n.told_ns >= since_ns + OVERTAKEN_NS {
-        GatewayState::Gone
+        GatewayLiveness::Gone
     } else if !n.live
         && n.disconnected_ns
             .is_some_and(|at| at + OVERTAKEN_OFTEN_NS >= since_ns)
     {
-        GatewayState::Disconnected
+        GatewayLiveness::Disconnected
     } else if !n.live || is_other && n.told_ns >= since_ns + OVERTAKEN_OFTEN_NS {
-        GatewayState::Silent
+        GatewayLiveness::Silent
     } else {
-        GatewayState::Alive
+        GatewayLiveness::Alive
     }
 }
 
@@ -154,7 +154,7 @@ impl Worker {
         let shares = |r: &Replica| r.others().iter().any(|(_, s)| *s == store);
         if !self.replicas.values().any(shares) {
             self.outbox
-                .push((store, Envelope::of_store(EnvelopePayload::Wake)));
+                .push((store, RaftEnvelope::of_store(EnvelopePayload::Wake)));
         }
         let neighbour = self.neighbours.entry(store).or_default();
         let known = neighbour.boot_id.replace(boot_id);
@@ -239,8 +239,8 @@ impl Worker {
         all.map(|(_, store)| store).collect()
     }
 
-    fn keepalive(&self, now: ClockReading) -> Envelope {
-        Envelope::of_store(EnvelopePayload::Keepalive {
+    fn keepalive(&self, now: ClockReading) -> RaftEnvelope {
+        RaftEnvelope::of_store(EnvelopePayload::Keepalive {
             boot_id: self.config.boot_id,
             leaving: self.draining,
             clock_ms: now.wall_ms,
@@ -428,7 +428,7 @@ impl Worker {
     }
 
     /// Another replica of the group asks this one to wake.
-    pub(super) fn asked_to_wake(&mut self, now: ClockReading, e: &Envelope) {
+    pub(super) fn asked_to_wake(&mut self, now: ClockReading, e: &RaftEnvelope) {
         if self.is_replica(e.range, |r| r.id == e.to && r.is_quiesced()) {
             self.ask_leader_to_wake(e.range);
             self.wake(now, e.range, Wake::Asked);
@@ -436,7 +436,12 @@ impl Worker {
     }
 
     /// A leader has quiesced its group.
-    pub(super) fn told_to_quiesce(&mut self, now: ClockReading, e: &Envelope, at: QuiescePoint) {
+    pub(super) fn told_to_quiesce(
+        &mut self,
+        now: ClockReading,
+        e: &RaftEnvelope,
+        at: QuiescePoint,
+    ) {
         let Some(r) = self.replicas.get_mut(&e.range) else {
             return;
         };

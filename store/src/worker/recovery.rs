@@ -10,17 +10,17 @@
 //! - The state says that the range was merged into another: its log gets its tombstone.
 
 use super::start_check::{check_start, StartError, STORE_GROUP};
-use super::{Assignments, Evaluators, EventCounts, RoundDurability, Worker};
+use super::{Evaluators, EventCounts, RoundDurability, Worker, WorkerAssignments};
 use crate::clocks::ClusterClock;
 use crate::config::{Config, ElectionTimeoutSource};
 use crate::engine::{StateEngine, WriteBatch};
 use crate::event::ClockReading;
-use crate::log::{GroupLog, RaftLog, RecoveredLog, SharedLog};
+use crate::log::{RaftLog, RecoveredGroupLog, RecoveredLog, SharedLog};
 use crate::meta::{self, ApplyState};
 use crate::payload;
 use crate::shared::StoreShared;
-use crate::timing::{TimeoutChanges, Timing};
-use crate::trace::Traces;
+use crate::timing::{ElectionTimeouts, RaftTiming};
+use crate::trace::RequestTraces;
 use bytes::Bytes;
 use raft::eraftpb::HardState;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, INITIAL_INDEX, INITIAL_TERM};
@@ -39,15 +39,15 @@ impl Worker {
     ) -> Worker {
         Worker {
             config: Config {
-                timing: Timing::steady(config.election_ticks),
+                timing: RaftTiming::steady(config.election_ticks),
                 ..config
             },
-            timeouts: TimeoutChanges::default(),
+            timeouts: ElectionTimeouts::default(),
             draw,
             engine,
             log,
             applying: Arc::default(),
-            assignments: Assignments::default(),
+            assignments: WorkerAssignments::default(),
             latest: ClockReading::default(),
             is_secondary: false,
             shared,
@@ -90,7 +90,7 @@ impl Worker {
             staged_ns: None,
             staged_before: VecDeque::new(),
             answers: Vec::new(),
-            traces: Traces::default(),
+            traces: RequestTraces::default(),
         }
     }
 
@@ -223,7 +223,12 @@ impl Worker {
         }
     }
 
-    fn repair(&mut self, range: RangeId, mut log: GroupLog, applied: ApplyState) -> GroupLog {
+    fn repair(
+        &mut self,
+        range: RangeId,
+        mut log: RecoveredGroupLog,
+        applied: ApplyState,
+    ) -> RecoveredGroupLog {
         let last = log.last_index();
         if log.term_at(applied.index) != Some(applied.term) {
             tracing::warn!(

@@ -7,7 +7,7 @@
 //! Invariant forgetful-never-starts: a store that is known to have lost something durable does not start, so it never votes.
 
 use crate::bugs::{self, Bug};
-use crate::log::{GroupLog, RecoveredLog};
+use crate::log::{RecoveredGroupLog, RecoveredLog};
 use crate::meta::{self, ApplyState};
 use rangekv_model::eval::View;
 use rangekv_proto::{RangeId, INITIAL_INDEX};
@@ -71,8 +71,9 @@ pub fn check_start(state: &dyn View, log: &RecoveredLog) -> Result<(), StartErro
     }
     // Only a replica with a descriptor gets entries. That descriptor is durable, or follows from a durable one by splits.
     let was_merged = |range: &RangeId| merged.iter().any(|it| it.source.id == *range);
-    let has_entries =
-        |(range, log): (_, &GroupLog)| log.last_index() > INITIAL_INDEX && !was_merged(range);
+    let has_entries = |(range, log): (_, &RecoveredGroupLog)| {
+        log.last_index() > INITIAL_INDEX && !was_merged(range)
+    };
     if ranges.is_empty() && log.groups.iter().any(has_entries) {
         return Err(StartError::NoState);
     }
@@ -99,7 +100,7 @@ pub fn check_start(state: &dyn View, log: &RecoveredLog) -> Result<(), StartErro
 fn check_replica(
     range: RangeId,
     ApplyState { index: applied, .. }: ApplyState,
-    log: Option<&GroupLog>,
+    log: Option<&RecoveredGroupLog>,
 ) -> Result<(), StartError> {
     // A range that was split off has no log until its first round is synced.
     if applied == INITIAL_INDEX && log.is_none_or(|log| log.truncated_index == 0) {

@@ -5,14 +5,14 @@ mod oracle;
 use crate::storage_support::{named, seeds, Rng};
 use bytes::Bytes;
 use rangekv_model::database::Database;
-use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{continue_if, EvalContext, Evaluator, Txn, View};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::internal::gc;
 use rangekv_model_redis::layout::{keys, value};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::statistics::{RecentWrites, StatisticsEngine};
+use rangekv_store::engine::statistics::{StatisticsEngine, SummaryCache};
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use rangekv_store::meta;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ fn everything() -> Span {
 fn evaluate(txn: &mut Txn<'_>, (start, end): &Span, now_ms: u64, command: &Bytes) -> Bytes {
     let cluster = ClusterVersion::CURRENT;
     RedisModel.evaluate(
-        &Context {
+        &EvalContext {
             now_ms,
             uncertainty_ms: 0,
             latest_ms: now_ms,
@@ -72,7 +72,7 @@ fn count(view: &dyn View, range: &Span, now_ms: u64, limit: u64) -> (u64, u64) {
     let (mut next, mut keys, mut pages) = (Bytes::new(), 0, 0);
     while pages == 0 || !next.is_empty() {
         let command = encode_command(
-            Protocol::Resp2,
+            RespVersion::Resp2,
             Database::new(0),
             &["\0COUNT".into(), next, limit.to_string().into()],
         );
@@ -121,7 +121,7 @@ fn draw_command(rng: &mut Rng) -> Bytes {
         });
     let args = Vec::from_iter(words.map(Bytes::from));
     encode_command(
-        Protocol::Resp2,
+        RespVersion::Resp2,
         Database::new(u8::from(rng.below(8) == 0)),
         &args,
     )
@@ -133,7 +133,7 @@ fn run(rng: &mut Rng) -> (usize, usize) {
     let cache_bytes = 1 << rng.below(16);
     let open = || {
         StatisticsEngine::open(disk.clone(), &RedisModel)
-            .with_cache(RecentWrites::new(cache_bytes, 1))
+            .with_cache(SummaryCache::new(cache_bytes, 1))
     };
     let mut engine = open();
     let (mut earlier, mut garbage, mut deferred) = ((engine.snapshot(), disk.snapshot()), 0, 0);

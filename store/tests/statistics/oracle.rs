@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
-use rangekv_model::statistics::{RecordCounts, RecordModel, SumQuery};
+use rangekv_model::statistics::{RecordCounts, RecordCountsQuery, RecordSummarizer};
 use rangekv_model_redis::layout::keys::all_databases;
 use rangekv_model_redis::RedisModel;
 use rangekv_store::engine::statistics::StatisticsEngine;
@@ -23,7 +23,7 @@ pub fn check(engine: &StatisticsEngine) -> Vec<Bytes> {
         owners.extend(RedisModel.owner(key).map(Bytes::copy_from_slice));
         continue_if(true)
     });
-    let sum = SumQuery {
+    let sum = RecordCountsQuery {
         now_ms: 0,
         wants: &|_| true,
         may_read: &mut || panic!("a read"),

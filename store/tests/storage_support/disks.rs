@@ -3,7 +3,7 @@
 
 use parking_lot::Mutex;
 use rangekv_store::log::disk::{
-    Crash, FileDisk, LogDisk, SegmentReader, SimDisk, SyncWork, TornWrite,
+    FileDisk, LogDisk, PowerLossOutcome, SegmentReader, SimDisk, SyncWork, TornWrite,
 };
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// A handle to a disk that fails on demand.
 pub trait Faulty: LogDisk + Clone + 'static {
     fn unsynced(&self) -> usize;
-    fn crash(&self, crash: Crash);
+    fn crash(&self, crash: PowerLossOutcome);
     /// The process ends, the power stays.
     fn kill(&self);
     fn set_failing(&self, failing: bool);
@@ -24,7 +24,7 @@ impl Faulty for SimDisk {
     fn unsynced(&self) -> usize {
         self.unsynced_writes()
     }
-    fn crash(&self, crash: Crash) {
+    fn crash(&self, crash: PowerLossOutcome) {
         SimDisk::crash(self, crash);
     }
     fn kill(&self) {}
@@ -208,7 +208,7 @@ impl Faulty for CrashDisk {
         self.inner.lock().unsynced.len()
     }
 
-    fn crash(&self, crash: Crash) {
+    fn crash(&self, crash: PowerLossOutcome) {
         let mut inner = self.inner.lock();
         let mut unsynced = std::mem::take(&mut inner.unsynced);
         for write in unsynced.iter().rev() {

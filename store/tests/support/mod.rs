@@ -7,7 +7,7 @@ mod writes;
 
 use bytes::Bytes;
 use prost::Message as _;
-use rangekv_model::eval::{Context, Evaluator, Txn, View};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
 use rangekv_proto::internal::{admin_command as admin, AdminCommand, AdminReply, ReplicaStatus};
 use rangekv_proto::*;
 use rangekv_store::config::Config;
@@ -19,8 +19,8 @@ use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::RaftLog as _;
 use rangekv_store::meta::{self, MergeRole};
 use rangekv_store::reader::LocalReader;
-use rangekv_store::recover::{self, LogEnd, SurvivorState};
 use rangekv_store::shared::StoreShared;
+use rangekv_store::unsafe_recovery::{self, LogEnd, SurvivingReplica};
 use rangekv_store::wire;
 use rangekv_store::worker::{Evaluators, Worker};
 use std::collections::{BTreeMap, BTreeSet};
@@ -534,7 +534,7 @@ impl Cluster {
 
     /// Recovers the cluster after all other stores are lost for good. `stores` don't run.
     fn recover(&mut self, stores: BTreeSet<StoreId>) {
-        let mut found: BTreeMap<RangeId, Vec<(StoreId, SurvivorState)>> = BTreeMap::new();
+        let mut found: BTreeMap<RangeId, Vec<(StoreId, SurvivingReplica)>> = BTreeMap::new();
         let mut logs = BTreeMap::new();
         for id in &stores {
             let node = &self.nodes[id];
@@ -546,13 +546,13 @@ impl Cluster {
                 let merging = node.engine.get(&meta::merging_key(d.id)).is_some();
                 let log = recovered.groups.remove(&d.id);
                 let range = d.id;
-                let survivor = SurvivorState::new((replica, *id), d, applied, merging, log);
+                let survivor = SurvivingReplica::new((replica, *id), d, applied, merging, log);
                 found.entry(range).or_default().push((*id, survivor));
             }
         }
         for (range, survivors) in found {
             if survivors.iter().any(|(_, s)| {
-                recover::has_quorum(&s.committed_members().expect("a sound log"), &stores)
+                unsafe_recovery::has_quorum(&s.committed_members().expect("a sound log"), &stores)
             }) {
                 let _ = writeln!(self.out, "r{range} keeps its majority");
                 continue;

@@ -52,7 +52,7 @@ fn attempt(name: &str) -> Attempt {
     Attempt {
         store: GATEWAY,
         boot: 1,
-        number: number + AttemptId::GROUP * u64::from(name.starts_with('G')),
+        number: number + TxnAttemptId::GROUP * u64::from(name.starts_with('G')),
     }
 }
 
@@ -101,7 +101,7 @@ fn show_state(state: &State) -> String {
     shown
 }
 
-pub fn show_orphan(orphan: &OrphanedAttempt) -> String {
+pub fn show_orphan(orphan: &OrphanedTxnAttempt) -> String {
     let mut shown = match orphan.id.timestamp() {
         Some(timestamp) => format!("G{timestamp} at {}", text(&orphan.anchor)),
         None => format!("T{} at {}", orphan.id.number, text(&orphan.anchor)),

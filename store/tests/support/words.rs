@@ -7,7 +7,7 @@ use super::*;
 pub struct Words;
 
 impl Evaluator for Words {
-    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+    fn evaluate(&self, context: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let text = String::from_utf8_lossy(command).into_owned();
         let words: Vec<&str> = text.split(' ').collect();
         let text_of =

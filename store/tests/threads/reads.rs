@@ -1,14 +1,14 @@
 //! Reads on callers' own threads, while the worker writes, and while it loses the lead.
 
-use crate::consistent_read::{SeqlockHold, SeqlockTable};
+use crate::consistent_read::{SeqlockTable, SeqlockWriteGuard};
 use crate::engine::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::event::ClockReading;
 use crate::reader::LocalReader;
-use crate::shared::{RangeCell, StoreShared};
+use crate::shared::{SharedRangeState, StoreShared};
 use crate::sync::{explore, AtomicU64};
 use crate::worker::Evaluators;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, Visitor};
 use rangekv_proto::internal::reads::Read;
 use rangekv_proto::internal::Reads;
 use rangekv_proto::{Epoch, EvaluatorId, RangeDescriptor, RangeId};
@@ -118,7 +118,7 @@ impl StateEngine for Engine {
 struct Model;
 
 impl Evaluator for Model {
-    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+    fn evaluate(&self, context: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let mut read = [None; 4];
         match command[0] {
             b'a'.. => txn.scan(b"a", command, &mut |key, value| {
@@ -155,7 +155,7 @@ impl Evaluator for Model {
 struct Store {
     engine: Arc<Engine>,
     shared: Arc<StoreShared>,
-    cell: Arc<RangeCell>,
+    cell: Arc<SharedRangeState>,
     reader: LocalReader,
     /// The newest value that a client knows to be written.
     known: AtomicU64,
@@ -200,8 +200,8 @@ impl Store {
         vec![SeqlockTable::of(b"a"), SeqlockTable::of(b"b")]
     }
 
-    fn hold(&self) -> SeqlockHold {
-        SeqlockHold::new(&self.shared.marks, Self::marks())
+    fn hold(&self) -> SeqlockWriteGuard {
+        SeqlockWriteGuard::new(&self.shared.marks, Self::marks())
     }
 
     fn write(&self, value: u8) {

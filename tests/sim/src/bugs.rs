@@ -2,8 +2,8 @@
 
 use crate::run::{Clients, RunParameters};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn, View};
-use rangekv_model_redis::codec::decode_command;
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
+use rangekv_model_redis::command_codec::decode_command;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::RedisModel;
@@ -147,7 +147,7 @@ impl FaultyCollector {
 }
 
 impl Evaluator for FaultyCollector {
-    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+    fn evaluate(&self, context: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let reply = RedisModel.evaluate(context, command, txn);
         // With the records of a dead version go those of the key's other versions.
         let dead = txn.written().find(|key| !keys::is_metadata(key)).cloned();

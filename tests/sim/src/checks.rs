@@ -20,11 +20,11 @@ use raft::eraftpb::MessageType;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, INITIAL_INDEX, PLACEMENT_RANGE};
 use rangekv_store::event::ClockReading;
 use rangekv_store::meta::MergeRole;
-use rangekv_store::wire::{Envelope, EnvelopePayload};
-use rangekv_store::worker::{GroupView, Worker};
+use rangekv_store::wire::{EnvelopePayload, RaftEnvelope};
+use rangekv_store::worker::{ReplicaSummary, Worker};
 use std::collections::BTreeMap;
 
-type Group<'a> = GroupView<&'a RangeDescriptor>;
+type Group<'a> = ReplicaSummary<&'a RangeDescriptor>;
 
 /// A replica's state when it was last checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -306,7 +306,7 @@ impl Checks {
 
 /// Checks that the claims of a message are durable when it leaves its store.
 pub fn check_departure(
-    envelope: &Envelope,
+    envelope: &RaftEnvelope,
     log_copy: &LogCopy,
     applied: Option<u64>,
 ) -> Result<(), String> {

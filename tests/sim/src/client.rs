@@ -16,13 +16,13 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::Rng;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::{
     EvaluatorId, Request, RequestBody, RequestError, RequestStreamTag, Response, Route, StoreId,
     TraceMark, WriteId, INITIAL_TERM,
 };
-use rangekv_router::ambiguous_result::{AmbiguousResult, WriteFinding, WriteIdAllocator};
+use rangekv_router::ambiguous_result::{AmbiguousWrite, WriteIdAllocator, WriteResolution};
 use rangekv_router::cache::{RequestTarget, Routes};
 use rangekv_router::dispatch::{RangeCommand, RangeSelector};
 use rangekv_router::retry::{
@@ -62,7 +62,7 @@ pub struct InFlight {
     /// The name of the write in the current attempt, and when it was sent.
     named: Option<(WriteId, Time)>,
     /// Set while the client finds out what became of the write.
-    ambiguous_result: Option<AmbiguousResult>,
+    ambiguous_result: Option<AmbiguousWrite>,
 }
 
 impl InFlight {
@@ -192,7 +192,7 @@ impl Client {
             Op::Item(op) => (EvaluatorId::DYNAMO, op.command(name), Some(op.clone())),
             op => {
                 let command =
-                    encode_command(Protocol::Resp2, Database::new(0), &op.arguments(name));
+                    encode_command(RespVersion::Resp2, Database::new(0), &op.arguments(name));
                 (EvaluatorId::REDIS, command, None)
             }
         };
@@ -369,18 +369,18 @@ impl Client {
             .expect("an operation has an ambiguous result");
         let ambiguous_result = op.ambiguous_result.as_mut().expect("the client has asked");
         match ambiguous_result.hear(answer, routes_changed, now / MS) {
-            WriteFinding::Ended(Ok(reply)) => {
+            WriteResolution::Ended(Ok(reply)) => {
                 op.ambiguous_result = None;
                 self.on_reply(&reply)
             }
-            WriteFinding::Absent => {
+            WriteResolution::Absent => {
                 op.ambiguous_result = None;
                 op.open = op.ambiguous;
                 let lost = RequestError::Unavailable("the write was lost".into());
                 self.retry(now, asked, &lost)
             }
-            WriteFinding::Ended(Err(_)) => self.give_up(),
-            WriteFinding::AskAt(when_ms) => {
+            WriteResolution::Ended(Err(_)) => self.give_up(),
+            WriteResolution::AskAt(when_ms) => {
                 op.attempt = None;
                 Step::Wait(now.max(when_ms * MS))
             }
@@ -394,7 +394,7 @@ impl Client {
         if let (RequestError::OutcomeUnknown(why), Some((id, sent_at))) = (error, op.named) {
             if let Some(route) = self.routes.lookup(&op.record) {
                 let sent_ms = sent_at / MS;
-                op.ambiguous_result = Some(AmbiguousResult::new(
+                op.ambiguous_result = Some(AmbiguousWrite::new(
                     &self.names,
                     id,
                     asked,

@@ -10,7 +10,7 @@ use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
-use rangekv_model_redis::codec::decode_command;
+use rangekv_model_redis::command_codec::decode_command;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_node::admin::{self, commands};
 use rangekv_node::identity::{join, rejoin};
@@ -18,7 +18,9 @@ use rangekv_node::rpc::Rpc;
 use rangekv_node::world::World;
 use rangekv_proto::backup::{order, question, Answer};
 use rangekv_proto::internal::{txn_request, SequencerRequest, TxnReply, TxnRequest};
-use rangekv_proto::{AttemptId, PeerCall, ReplySink, RequestBody, RequestError, Response, StoreId};
+use rangekv_proto::{
+    PeerCall, ReplySink, RequestBody, RequestError, Response, StoreId, TxnAttemptId,
+};
 use rangekv_router::txn::snapshot_read;
 use rangekv_store::event::is_refusable;
 use std::sync::Arc;
@@ -440,7 +442,9 @@ fn prepares_group(call: &PeerCall) -> bool {
     };
     TxnRequest::decode(message.clone()).is_ok_and(|it| {
         matches!(it.kind, Some(txn_request::Kind::Prepare(_)))
-            && it.attempt.is_some_and(|id| AttemptId::from(&id).is_group())
+            && it
+                .attempt
+                .is_some_and(|id| TxnAttemptId::from(&id).is_group())
     })
 }
 

@@ -13,8 +13,8 @@ use crate::world::schedule::{Time, MS, SEC};
 use rangekv_model::eval::View;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
 use rangekv_store::engine::StateEngine;
-use rangekv_store::worker::GroupView;
-use rangekv_store::{locks, meta};
+use rangekv_store::worker::ReplicaSummary;
+use rangekv_store::{meta, txn_records};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -140,7 +140,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn views(&self) -> Vec<BTreeMap<RangeId, GroupView>> {
+    pub(crate) fn views(&self) -> Vec<BTreeMap<RangeId, ReplicaSummary>> {
         let now = self.schedule.now();
         self.nodes
             .iter()
@@ -184,7 +184,7 @@ impl Cluster {
 
     fn ailment_of_ranges(&self) -> Option<String> {
         let views = self.views();
-        let mut leaders: BTreeMap<RangeId, &GroupView> = BTreeMap::new();
+        let mut leaders: BTreeMap<RangeId, &ReplicaSummary> = BTreeMap::new();
         for group in views
             .iter()
             .flat_map(BTreeMap::values)
@@ -285,10 +285,10 @@ impl Cluster {
             node.settled().scan(start, end, &mut |key, record| {
                 // Nobody knows for certain that a lost store will not ask for its transactions, so their marks stay.
                 let gateway =
-                    locks::parse(key).and_then(|(_, attempt, _)| self.node_of(attempt.store));
+                    txn_records::parse(key).and_then(|(_, attempt, _)| self.node_of(attempt.store));
                 let is_lost = gateway.is_some_and(|gateway| self.nodes[gateway].wiped);
-                let is_mark =
-                    locks::decode(record).is_ok_and(|it| !it.is_locked && it.packed.is_empty());
+                let is_mark = txn_records::decode(record)
+                    .is_ok_and(|it| !it.is_locked && it.packed.is_empty());
                 if is_lost && is_mark {
                     return ControlFlow::Continue(());
                 }

@@ -23,7 +23,7 @@ use rangekv_router::ambiguous_result::WriteIdAllocator;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::run::TxnResult;
 use rangekv_router::txn::work::TxnWork;
 use rangekv_router::txn::TxnFailure;
@@ -71,7 +71,7 @@ impl NodeServices for Process {
         0
     }
     fn full_databases(&self) -> DatabaseSet {
-        rangekv_model::cache::CacheState::full_databases(&*self.0.eviction)
+        rangekv_model::eviction::KeyAccessStatistics::full_databases(&*self.0.eviction)
     }
     fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
     fn cluster_version(&self) -> ClusterVersion {
@@ -207,7 +207,7 @@ impl Cluster {
     pub(crate) fn drive(
         &mut self,
         connection: usize,
-        input: impl FnOnce(&mut Session, u64, &dyn Stores),
+        input: impl FnOnce(&mut Session, u64, &dyn StoreSender),
     ) -> Result<(), String> {
         let now = self.schedule.now();
         let c = &mut self.connections[connection];

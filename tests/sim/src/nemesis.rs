@@ -11,7 +11,7 @@ use rangekv_node::identity::FirstStartMode;
 use rangekv_proto::Response;
 use rangekv_store::event::Event as StoreEvent;
 use rangekv_store::meta::MergeRole;
-use rangekv_store::worker::GroupView;
+use rangekv_store::worker::ReplicaSummary;
 
 /// No clock is far behind before this time. Until stores have agreed or written, nothing tells which of two clocks is
 /// right, and they take the earlier one.
@@ -537,7 +537,7 @@ impl Cluster {
 
     fn estrange(&mut self, tries: u32) {
         let now = self.schedule.now();
-        let frozen = |group: &GroupView| {
+        let frozen = |group: &ReplicaSummary| {
             !group.is_leader && matches!(group.merging, Some(MergeRole::Frozen { .. }))
         };
         let nodes: Vec<usize> = (0..self.nodes.len())

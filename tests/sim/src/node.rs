@@ -20,14 +20,14 @@ use crate::world::runtime::{Effect, SimFiles};
 use crate::world::schedule::Time;
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_backup::closed_scopes::{ClosedScopes, GuardedRedis};
-use rangekv_backup::load::LoadModel;
+use rangekv_backup::closed_scopes::{ClosedScopes, ScopeGuardedRedis};
+use rangekv_backup::load::BulkLoadModel;
 use rangekv_model::eval::View;
 use rangekv_model_redis::RedisModel;
-use rangekv_model_search::{Indexes, SearchModel};
+use rangekv_model_search::{SearchModel, StoreIndexes};
 use rangekv_node::eviction::EvictionState;
 use rangekv_node::identity::{FirstStartMode, SeedAddresses};
-use rangekv_node::placement::writes::NotifyingPlacementModel;
+use rangekv_node::placement::notifying_model::NotifyingPlacementModel;
 use rangekv_node::placement::PlacementServer;
 use rangekv_node::world::World;
 use rangekv_node::{create_initial_ranges, NodeParts};
@@ -38,18 +38,18 @@ use rangekv_router_redis::session::Config as FrontendConfig;
 use rangekv_store::config::{Config, ElectionTimeoutSource};
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::record_cache::CachedEngine;
-use rangekv_store::engine::statistics::{RecentWrites, StatisticsEngine};
+use rangekv_store::engine::statistics::{StatisticsEngine, SummaryCache};
 use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::{ClockReading, Event, OffloadedWork, Outbox};
 use rangekv_store::journal::StoreJournals;
-use rangekv_store::log::disk::{Crash, SimDisk, TornWrite};
+use rangekv_store::log::disk::{PowerLossOutcome, SimDisk, TornWrite};
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::SyncJob;
 use rangekv_store::reader::{LocalReader, PendingRead};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::stall::{is_turned_away, turn_away, STUCK_NS};
-use rangekv_store::worker::{Evaluators, GroupView, SecondaryWorker, Worker};
+use rangekv_store::worker::{Evaluators, ReplicaSummary, SecondaryWorker, Worker};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
@@ -114,7 +114,7 @@ pub struct Process {
     /// The same, behind the record cache.
     cached: Arc<CachedEngine<BufferedEngine<StatisticsEngine>>>,
     /// Its shards of search indexes.
-    pub indexes: Arc<Indexes>,
+    pub indexes: Arc<StoreIndexes>,
     shared: Arc<StoreShared>,
     sink: Arc<Responses>,
     inbox: Vec<Event>,
@@ -306,9 +306,12 @@ impl Node {
             (EvaluatorId::PLACEMENT, placement.clone() as _),
             (
                 EvaluatorId::REDIS,
-                Arc::new(GuardedRedis(closed.clone(), Some(eviction.clone()))) as _,
+                Arc::new(ScopeGuardedRedis(closed.clone(), Some(eviction.clone()))) as _,
             ),
-            (EvaluatorId::LOAD, Arc::new(LoadModel(closed.clone())) as _),
+            (
+                EvaluatorId::LOAD,
+                Arc::new(BulkLoadModel(closed.clone())) as _,
+            ),
             (EvaluatorId::DYNAMO, Arc::new(Items(state.clone())) as _),
             (EvaluatorId::SEARCH, Arc::new(search) as _),
             (FaultyCollector::ID, Arc::new(FaultyCollector) as _),
@@ -399,7 +402,7 @@ impl Node {
             self.engine.write(&batch);
         }
         let statistics = StatisticsEngine::open(self.engine.clone(), &RedisModel);
-        let statistics = Arc::new(statistics.with_cache(RecentWrites::new(400, seed)));
+        let statistics = Arc::new(statistics.with_cache(SummaryCache::new(400, seed)));
         // The nemesis stands for the thread that moves the write buffer's records to the engine.
         let state = Arc::new(BufferedEngine::new(statistics.clone(), bounds, seed, || {}));
         (statistics, state)
@@ -473,7 +476,7 @@ impl Node {
     }
 
     /// In some seeds, shards soon run out of memory.
-    fn indexes(&self, shared: Arc<StoreShared>, engine: Arc<dyn StateEngine>) -> Arc<Indexes> {
+    fn indexes(&self, shared: Arc<StoreShared>, engine: Arc<dyn StateEngine>) -> Arc<StoreIndexes> {
         let program = self.program.as_ref().expect("it runs");
         let world = program.runtime.world.clone();
         let journals = StoreJournals {
@@ -486,7 +489,7 @@ impl Node {
         } else {
             1 << 30
         };
-        Arc::new(Indexes::new(Box::new(journals), None, memory_bytes))
+        Arc::new(StoreIndexes::new(Box::new(journals), None, memory_bytes))
     }
 
     /// Checks that the log still has everything that was durable.
@@ -550,7 +553,7 @@ impl Node {
                 TornWrite::Zero(at)
             }
         });
-        self.disk.crash(Crash { keep, torn });
+        self.disk.crash(PowerLossOutcome { keep, torn });
         self.clock.reboot(now, rng.random_range(0..10_000_000_000));
         (batches, unsynced - keep)
     }
@@ -826,7 +829,7 @@ impl Process {
     }
 
     /// The state of the worker's replicas.
-    pub fn groups(&self, now: ClockReading) -> Vec<GroupView> {
+    pub fn groups(&self, now: ClockReading) -> Vec<ReplicaSummary> {
         self.worker.groups(now)
     }
 

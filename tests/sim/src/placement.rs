@@ -18,10 +18,10 @@ use futures::FutureExt;
 use parking_lot::MutexGuard;
 use prost::Message as _;
 use rand::Rng;
-use rangekv_model::eval::{Context, Evaluator, Txn, View};
-use rangekv_node::identity::address_book::StoreEntry;
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
+use rangekv_node::identity::address_book::AddressBookEntry;
 use rangekv_pd::leader::DriverLeaderState;
-use rangekv_pd::state::{encode, PlacementModel};
+use rangekv_pd::state::{encode, PlacementEvaluator};
 use rangekv_proto::internal::placement_command::{Kind, SetConfig, SetStoreState};
 use rangekv_proto::internal::{PlacementCommand, PlacementReply};
 use rangekv_proto::{ClusterVersion, EvaluatorId, PeerCall, Response, StoreId, PLACEMENT_RANGE};
@@ -69,7 +69,7 @@ pub(crate) fn ids_asked(call: &PeerCall) -> Option<u64> {
 
 /// The encoded reply to a read of range 1, from the records of one store.
 pub(crate) fn read(state: &dyn View, kind: Kind) -> Bytes {
-    let context = Context {
+    let context = EvalContext {
         now_ms: 1,
         uncertainty_ms: 0,
         latest_ms: 1,
@@ -79,7 +79,7 @@ pub(crate) fn read(state: &dyn View, kind: Kind) -> Bytes {
         cluster: ClusterVersion::CURRENT,
         cache: None,
     };
-    PlacementModel.evaluate(&context, &encode(kind), &mut Txn::new(state))
+    PlacementEvaluator.evaluate(&context, &encode(kind), &mut Txn::new(state))
 }
 
 impl Cluster {
@@ -169,9 +169,9 @@ impl Cluster {
             let entry = |n: usize| {
                 (
                     self.nodes[n].store,
-                    StoreEntry {
+                    AddressBookEntry {
                         grpc: address(n),
-                        ..StoreEntry::default()
+                        ..AddressBookEntry::default()
                     },
                 )
             };

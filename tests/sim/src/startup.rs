@@ -21,10 +21,10 @@ use crate::world::schedule::{Time, MS, SEC};
 use rand::rngs::SmallRng;
 use rand::Rng;
 use rangekv_node::identity::address_book::AddressBook;
-use rangekv_node::identity::membership::{Addresses, Membership};
+use rangekv_node::identity::membership::{Membership, StoreAddresses};
 use rangekv_node::identity::{self, DataDir, DataDirError, FirstStartMode, InitialMember};
-use rangekv_pd::bootstrap::Bootstrap;
-use rangekv_pd::config::ReplicationFactor;
+use rangekv_pd::bootstrap::InitialLayout;
+use rangekv_pd::config::ReplicationMode;
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::internal::Initialise;
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
@@ -99,7 +99,7 @@ impl Cluster {
         } else {
             3
         };
-        let plan = Bootstrap::plan(&members, self.data_ranges, ReplicationFactor::Fixed(factor))
+        let plan = InitialLayout::plan(&members, self.data_ranges, ReplicationMode::Fixed(factor))
             .map_err(|e| e.to_string())?;
         for node in all {
             let offer =
@@ -168,7 +168,7 @@ impl Cluster {
         let me = data.identity().map(|it| it.store_id());
         let book = AddressBook::open(files.clone())?.count_start(me)?;
         let InitialMember { name, address } = member(node);
-        let addresses = Addresses {
+        let addresses = StoreAddresses {
             grpc: address,
             redis: format!("{name}:6379"),
             zone: self
@@ -178,7 +178,7 @@ impl Cluster {
                 .copied()
                 .unwrap_or_default()
                 .into(),
-            ..Addresses::default()
+            ..StoreAddresses::default()
         };
         Ok(Membership::new(
             data,

@@ -340,7 +340,11 @@ impl Cluster {
     }
 
     /// Sends one frame to each store, with its envelopes in order.
-    pub(crate) fn send_frames(&mut self, node: usize, envelopes: Vec<(StoreId, wire::Envelope)>) {
+    pub(crate) fn send_frames(
+        &mut self,
+        node: usize,
+        envelopes: Vec<(StoreId, wire::RaftEnvelope)>,
+    ) {
         let mut frames: BTreeMap<StoreId, Vec<u8>> = BTreeMap::new();
         for (store, envelope) in &envelopes {
             wire::encode_one(frames.entry(*store).or_default(), envelope);

@@ -8,9 +8,9 @@
 //! - The batch's mark stays until the gateways of all its members have their answers, or can no longer trust a refusal.
 
 use super::super::{Replica, ReplicaContext};
-use super::{Participant, Transactions};
+use super::{LeaderTxnState, Participant};
 use crate::bugs::{self, Bug};
-use crate::locks::{self, Attempt};
+use crate::txn_records::{self, Attempt};
 use bytes::Bytes;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
 use rangekv_proto::internal::txn_reply::{Replies, State};
@@ -26,7 +26,7 @@ fn member(record: &IdempotencyRecord) -> Option<Attempt> {
     record.member.as_ref().map(Attempt::from)
 }
 
-impl Transactions {
+impl LeaderTxnState {
     /// Whether a gateway may still ask for one of the participant's members.
     pub(super) fn may_be_asked_for(&self, participant: &Participant) -> bool {
         participant.members.iter().any(|member| {
@@ -80,8 +80,8 @@ impl Replica {
                 ..State::default()
             });
         }
-        let key = locks::key(anchor, *attempt, 0);
-        let mark = locks::read(&self.pending_writes.over(&**ctx.engine), &key);
+        let key = txn_records::key(anchor, *attempt, 0);
+        let mark = txn_records::read(&self.pending_writes.over(&**ctx.engine), &key);
         let records = mark
             .participant
             .into_iter()

@@ -1,15 +1,15 @@
-//! Makes the [records](crate::locks) that a `Prepare` logs, and unpacks them before a split.
+//! Makes the [records](crate::txn_records) that a `Prepare` logs, and unpacks them before a split.
 //!
 //! Invariant (locks-travel-with-data): a packed lock lies in the same range as its anchor.
 
-use super::super::large_write::WriteForm;
+use super::super::large_write::WholeOrChunked;
 use super::super::lock_table::LockAccess;
 use super::super::{Replica, ReplicaContext};
-use super::vote::ParticipantTask;
+use super::prepare::ParticipantTask;
 use super::{ParticipantId, TxnLock};
 use crate::bugs::{self, Bug};
-use crate::locks;
 use crate::payload::{self, WriteLimits, Writes};
+use crate::txn_records;
 use bytes::Bytes;
 use rangekv_model::eval::Evaluator;
 use rangekv_proto::internal::lock_record::{Packed, Participant, Span};
@@ -25,7 +25,7 @@ const LOGGED_REPLIES_BYTES_MAX: usize = 4 << 10;
 pub(super) struct ParticipantLocks {
     pub lock_keys: BTreeMap<Bytes, TxnLock>,
     pub closed: Vec<(Bytes, Bytes)>,
-    pub records: WriteForm,
+    pub records: WholeOrChunked,
     pub bytes: usize,
 }
 
@@ -87,12 +87,13 @@ impl ParticipantTask {
         let packs = lock_keys.len().max(writes.len()) < limits.records_max
             && payload::size(writes) + lock_keys.keys().map(Bytes::len).sum::<usize>()
                 < limits.bytes_max;
-        let mut values = locks::by_lock_key(writes, |key| model.lock_key(key).len());
+        let mut values = txn_records::by_lock_key(writes, |key| model.lock_key(key).len());
         let mut records = Writes::new();
         let mut lock = |lock_key: &Bytes| {
             let values = values.remove(lock_key).unwrap_or_default();
             let needs = self.needs.get(lock_key).map_or(0, |it| it.participants);
-            let (record, more) = locks::lock(lock_key, (self.attempt, needs), &values, limits);
+            let (record, more) =
+                txn_records::lock(lock_key, (self.attempt, needs), &values, limits);
             records.extend(more);
             record
         };
@@ -136,14 +137,14 @@ impl ParticipantTask {
         let (mut locked, mut bytes) = (Vec::with_capacity(lock_keys.len()), 0);
         for (lock_key, record) in std::iter::once((prepare.anchor.clone(), anchor)).chain(others) {
             locked.extend(TxnLock::all_in(&lock_key, &record));
-            let record = locks::encode(&record);
+            let record = txn_records::encode(&record);
             bytes += record.len();
-            records.insert(locks::key(&lock_key, self.attempt, 0), Some(record));
+            records.insert(txn_records::key(&lock_key, self.attempt, 0), Some(record));
         }
         ParticipantLocks {
             lock_keys: locked.into_iter().collect(),
             closed,
-            records: WriteForm::new(records, None, limits),
+            records: WholeOrChunked::new(records, None, limits),
             bytes,
         }
     }
@@ -169,14 +170,14 @@ impl Replica {
             }
         }
         for (attempt, anchor) in packed {
-            let key = locks::key(&anchor, attempt, 0);
-            let mut record = locks::read(&self.pending_writes.over(&**ctx.engine), &key);
-            let all = locks::unpack(&anchor, &mut record)
+            let key = txn_records::key(&anchor, attempt, 0);
+            let mut record = txn_records::read(&self.pending_writes.over(&**ctx.engine), &key);
+            let all = txn_records::unpack(&anchor, &mut record)
                 .into_iter()
                 .chain([(anchor, record)]);
             let put = |(lock_key, record): (Bytes, LockRecord)| {
-                let key = locks::key(&lock_key, attempt, 0);
-                (key, Some(locks::encode(&record)))
+                let key = txn_records::key(&lock_key, attempt, 0);
+                (key, Some(txn_records::encode(&record)))
             };
             self.pending_writes.add(all.map(put).collect());
             self.propose_batch(ctx);

@@ -1,45 +1,45 @@
 //! Transactions across ranges, at the leader of a range that is a participant in them: its side of a two-phase commit.
 //! `docs/design/transactions.md` has the protocol and its invariants.
 //!
-//! Files: [`vote`] (`Step` and `Prepare`), [`speculative_run`] and [`idempotency_records`] (what batches add to these),
-//! [`group`] (what groups add), [`lock_records`] (what `Prepare` logs), [`resolve`] (`Commit`, `Abort`, `Probe`, `Forget`), [`orphans`] (transactions
+//! Files: [`prepare`] (`Step` and `Prepare`), [`speculative_run`] and [`idempotency_records`] (what batches add to these),
+//! [`group_prepare`] (what groups add), [`lock_records`] (what `Prepare` logs), [`resolve`] (`Commit`, `Abort`, `Probe`, `Forget`), [`orphans`] (transactions
 //! that nobody ends).
 //!
-//! A participant of a transaction consists of records in the span of locks ([`crate::locks`]). A leader reads them before it
+//! A participant of a transaction consists of records in the span of locks ([`crate::txn_records`]). A leader reads them before it
 //! serves, and again whenever the bounds have changed ([`Replica::begin_to_serve`]), and keeps what it has read up to
 //! date (table-equals-span). Steps, reservations and fences exist only in its memory, for one term and one version of
 //! the bounds. No outcome depends on them (reservations-decide-nothing).
 
-mod group;
+mod group_prepare;
 mod idempotency_records;
 mod lock_records;
 pub(super) mod orphans;
+pub(super) mod prepare;
 mod resolve;
 mod speculative_run;
-pub(super) mod vote;
 
 use super::lock_table::{LockHolder, LockMode, NEW};
-use super::{Replica, ReplicaContext, Waiter};
+use super::{ReceivedRequest, Replica, ReplicaContext};
 use crate::bugs::{self, Bug};
 use crate::consistent_read::{self, SeqlockTable};
-use crate::locks::{self, Attempt};
 use crate::meta;
 use crate::metrics::Refusal;
 use crate::notices;
+use crate::txn_records::{self, Attempt};
 use bytes::Bytes;
+use prepare::TxnWorkspace;
 use prost::Message as _;
 use rangekv_model::eval::View;
 use rangekv_proto::internal::txn_reply::{Kind as Answer, LockKeys};
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::{ParticipantAddress, SequencerHint, TxnReply, TxnRequest};
-use rangekv_proto::{RequestError, StoreId, Votes};
+use rangekv_proto::{ParticipantVotes, RequestError, StoreId};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
-use vote::Workspace;
 
-pub use orphans::GatewayState;
-pub use rangekv_proto::OrphanedAttempt;
+pub use orphans::GatewayLiveness;
+pub use rangekv_proto::OrphanedTxnAttempt;
 pub(super) use resolve::LockResolution;
 
 /// Refused attempts that a leader remembers one by one. Beyond this, it refuses all older ones of a process.
@@ -53,10 +53,10 @@ pub(super) type ParticipantId = (Attempt, Bytes);
 
 /// A leader's state of transactions.
 #[derive(Default)]
-pub(super) struct Transactions {
+pub(super) struct LeaderTxnState {
     participants: BTreeMap<ParticipantId, Participant>,
     /// Attempts that have taken steps here, and are not prepared.
-    workspaces: BTreeMap<Attempt, Workspace>,
+    workspaces: BTreeMap<Attempt, TxnWorkspace>,
     step_bytes: usize,
     fences: FencedAttempts,
     /// By process: it asks no more about the transactions that it has forwarded under lower numbers.
@@ -67,7 +67,7 @@ pub(super) struct Transactions {
     /// How many participants have held lock keys for [`OLD_NS`] at the last tick.
     old: usize,
     /// Readers on other threads are kept away until these entries are visible.
-    ending: VecDeque<(u64, consistent_read::SeqlockHold)>,
+    ending: VecDeque<(u64, consistent_read::SeqlockWriteGuard)>,
 }
 
 /// The records of one participant that lie in this range.
@@ -77,7 +77,7 @@ struct Participant {
     /// What it has scanned.
     closed: Vec<(Bytes, Bytes)>,
     /// `None`: a split has taken the anchor elsewhere.
-    anchor: Option<AnchorState>,
+    anchor: Option<TxnAnchorState>,
     /// The replies to the participant's commands, if this leader has evaluated them.
     replies: Option<Vec<Bytes>>,
     /// Bytes of the locks, without further records.
@@ -85,7 +85,7 @@ struct Participant {
     /// The participant is being written in several entries.
     is_busy: bool,
     /// Keeps readers on other threads away from the written lock keys (held-before-yes).
-    hold: Option<consistent_read::SeqlockHold>,
+    hold: Option<consistent_read::SeqlockWriteGuard>,
     /// When this leader learned of it, monotonic ns.
     since_ns: u64,
     /// When others are next asked to end the transaction, monotonic ns.
@@ -123,7 +123,7 @@ pub(super) struct TxnLock {
 }
 
 /// The state of a participant whose anchor lies here.
-struct AnchorState {
+struct TxnAnchorState {
     is_committed: bool,
     /// Lock keys that lie in other ranges.
     remote_lock_keys: Vec<Bytes>,
@@ -178,7 +178,7 @@ impl FencedAttempts {
     }
 }
 
-impl Transactions {
+impl LeaderTxnState {
     /// Whether nothing is left of any transaction. Fences don't count.
     pub fn is_empty(&self) -> bool {
         self.participants.is_empty()
@@ -206,18 +206,18 @@ impl Transactions {
         if self.forgotten.is_empty() {
             self.forgotten_ns = now_ns;
         }
-        self.forgotten.push(locks::key(&id.1, id.0, 0));
+        self.forgotten.push(txn_records::key(&id.1, id.0, 0));
     }
 
     /// The workspace of an attempt that asks for something now.
-    fn workspace(&mut self, attempt: Attempt, now_ns: u64) -> &mut Workspace {
+    fn workspace(&mut self, attempt: Attempt, now_ns: u64) -> &mut TxnWorkspace {
         let workspace = self.workspaces.entry(attempt).or_default();
         workspace.active_ns = now_ns;
         workspace.since_ns.get_or_insert(now_ns);
         workspace
     }
 
-    fn take_workspace(&mut self, attempt: Attempt) -> Option<Workspace> {
+    fn take_workspace(&mut self, attempt: Attempt) -> Option<TxnWorkspace> {
         let workspace = self.workspaces.remove(&attempt)?;
         self.step_bytes -= workspace.bytes;
         Some(workspace)
@@ -251,7 +251,7 @@ impl Replica {
     pub(super) fn transact(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         message: &Bytes,
     ) {
         let decoded = TxnRequest::decode(message.clone()).ok();
@@ -263,7 +263,7 @@ impl Replica {
             Kind::Step(_) | Kind::Prepare(_) => self.vote(ctx, waiter, attempt, kind),
             Kind::Release(_) => self.release_steps(ctx, waiter, attempt),
             Kind::Commit(commit) => {
-                let votes = Votes {
+                let votes = ParticipantVotes {
                     prepared: commit.prepared,
                     refused: commit.refused,
                 };
@@ -282,19 +282,19 @@ impl Replica {
         }
     }
 
-    fn refuse_malformed(&self, waiter: Waiter) {
+    fn refuse_malformed(&self, waiter: ReceivedRequest) {
         let why = "a message about a transaction that does not decode";
         self.refuse(waiter, Refusal::Invalid, RequestError::Invalid(why.into()));
     }
 
     /// Answers at once. The answer promises nothing that another leader could contradict.
-    fn answer_now(&self, ctx: &mut ReplicaContext<'_>, waiter: Waiter, answer: Answer) {
+    fn answer_now(&self, ctx: &mut ReplicaContext<'_>, waiter: ReceivedRequest, answer: Answer) {
         let reply = Ok(encode(answer));
         ctx.answers.push((waiter.sink, waiter.token, reply));
     }
 
     /// Answers when all that the answer depends on is applied, and this replica has proved that it led.
-    fn answer(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter, answer: Answer) {
+    fn answer(&mut self, ctx: &mut ReplicaContext<'_>, waiter: ReceivedRequest, answer: Answer) {
         let is_leased = self.lease_valid(ctx.now);
         self.reply_without_writes(ctx, waiter, encode(answer), is_leased);
     }
@@ -356,7 +356,10 @@ impl Replica {
         for waiter in lead.table.forget_transactions().into_iter().rev() {
             // They have come before all that wait for other reasons.
             let place = NEW;
-            if let Some(waiter) = lead.request_streams.requeue(Waiter { place, ..waiter }) {
+            if let Some(waiter) = lead
+                .request_streams
+                .requeue(ReceivedRequest { place, ..waiter })
+            {
                 self.waiting.push_front(waiter);
             }
         }
@@ -369,12 +372,13 @@ impl Replica {
         let (start, end) = meta::spans(d).locks;
         let view = self.pending_writes.over(&**ctx.engine);
         view.scan(&start, &end, &mut |key, value| {
-            let record = locks::parse(key);
+            let record = txn_records::parse(key);
             if record.is_some_and(|(_, _, n)| n > 0) {
                 // Found through the lock that it belongs to.
                 return ControlFlow::Continue(());
             }
-            let Some(((lock_key, attempt, _), record)) = record.zip(locks::decode(value).ok())
+            let Some(((lock_key, attempt, _), record)) =
+                record.zip(txn_records::decode(value).ok())
             else {
                 panic!("range {}: the lock record {key:02x?} does not decode", d.id);
             };
@@ -402,7 +406,7 @@ impl Replica {
                     .lock_keys
                     .into_iter()
                     .filter(|lock_key| !d.contains(lock_key));
-                participant.anchor = Some(AnchorState {
+                participant.anchor = Some(TxnAnchorState {
                     is_committed: state.committed,
                     remote_lock_keys: remote_lock_keys.collect(),
                 });
@@ -427,11 +431,11 @@ impl Replica {
                 participant.since_ns = before.since_ns;
             }
         }
-        lead.txns = Transactions {
+        lead.txns = LeaderTxnState {
             participants,
             fences: old.fences,
             ending: old.ending,
-            ..Transactions::default()
+            ..LeaderTxnState::default()
         };
     }
 
@@ -461,7 +465,7 @@ impl TxnLock {
 fn hold_readers(
     ctx: &ReplicaContext<'_>,
     locked: &BTreeMap<Bytes, TxnLock>,
-) -> Option<consistent_read::SeqlockHold> {
+) -> Option<consistent_read::SeqlockWriteGuard> {
     let written = locked.iter().filter(|(_, locked)| locked.is_written);
     let written = written.filter(|_| !bugs::active(Bug::HeldAfterYes));
     let mut marks: Vec<u16> = written
@@ -469,7 +473,7 @@ fn hold_readers(
         .collect();
     marks.sort_unstable();
     marks.dedup();
-    (!marks.is_empty()).then(|| consistent_read::SeqlockHold::new(ctx.marks, marks))
+    (!marks.is_empty()).then(|| consistent_read::SeqlockWriteGuard::new(ctx.marks, marks))
 }
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
 //! Finds transactions that nobody seems to end, and requests that have waited too long for one.
 //!
 //! A leader ends no transaction by itself: that takes the answers of all its participants. It names the transaction to its
-//! process ([`OrphanedAttempt`]), which asks them. Ages are monotonic times since this leader learned of a lock.
+//! process ([`OrphanedTxnAttempt`]), which asks them. Ages are monotonic times since this leader learned of a lock.
 
 use super::super::lock_table::LockRequester;
 use super::super::{Replica, ReplicaContext};
-use super::group::GROUP_WAITS_NS;
+use super::group_prepare::GROUP_WAITS_NS;
 use super::{Answer, OLD_NS};
 use crate::event::ClockReading;
-use crate::locks::Attempt;
 use crate::metrics::Refusal;
-use rangekv_proto::{BusyReason, OrphanedAttempt, RequestBody, RequestError};
+use crate::txn_records::Attempt;
+use rangekv_proto::{BusyReason, OrphanedTxnAttempt, RequestBody, RequestError};
 
 /// Somebody has waited so long for a lock key of the transaction, ns.
 const AWAITED_NS: u64 = 500_000_000;
@@ -30,7 +30,7 @@ const ASKED_AGAIN_NS: u64 = 1_000_000_000;
 
 /// The process that has begun an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum GatewayState {
+pub enum GatewayLiveness {
     /// It is heard, or nothing is known of it.
     Alive,
     /// Its store is silent, or seems to run another process.
@@ -41,7 +41,7 @@ pub enum GatewayState {
     Gone,
 }
 
-impl super::Transactions {
+impl super::LeaderTxnState {
     /// Whether an attempt has held its lock keys for longer than anybody waits, as when another of its ranges has no majority.
     pub(super) fn is_stuck(&self, attempt: Attempt, now_ns: u64) -> bool {
         let prepared = self.participant_of(attempt).filter(|it| !it.is_busy);
@@ -102,22 +102,22 @@ impl Replica {
     pub(crate) fn look_after_transactions(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        gateway: &dyn Fn(Attempt, u64) -> GatewayState,
-    ) -> Vec<OrphanedAttempt> {
+        gateway: &dyn Fn(Attempt, u64) -> GatewayLiveness,
+    ) -> Vec<OrphanedTxnAttempt> {
         let now_ns = ctx.now.mono_ns;
         let descriptor = self.descriptor.as_ref().expect("a leader is initialised");
         // Other stores need not send keepalives to this one.
         let gateway = |attempt: Attempt, since_ns| match gateway(attempt, since_ns) {
-            GatewayState::Silent if descriptor.replica_on(attempt.store).is_none() => {
-                GatewayState::Alive
+            GatewayLiveness::Silent if descriptor.replica_on(attempt.store).is_none() => {
+                GatewayLiveness::Alive
             }
             gateway => gateway,
         };
         let lead = self.lead.as_mut().expect("only a leader has transactions");
         let reserved_ns = ctx.config.reserved_ms * 1_000_000;
-        let is_over = |(attempt, workspace): (&Attempt, &super::Workspace)| {
+        let is_over = |(attempt, workspace): (&Attempt, &super::TxnWorkspace)| {
             let is_old = now_ns >= workspace.active_ns + reserved_ns && !workspace.is_evaluated;
-            let is_absent = gateway(*attempt, workspace.active_ns) != GatewayState::Alive;
+            let is_absent = gateway(*attempt, workspace.active_ns) != GatewayLiveness::Alive;
             (is_old || is_absent).then_some(*attempt)
         };
         let over: Vec<Attempt> = lead.txns.workspaces.iter().filter_map(is_over).collect();
@@ -125,7 +125,7 @@ impl Replica {
         let mut orphans = Vec::new();
         for ((attempt, anchor), participant) in &mut lead.txns.participants {
             let gateway = gateway(*attempt, participant.since_ns);
-            let is_newly_gone = gateway == GatewayState::Gone && !participant.told_gone;
+            let is_newly_gone = gateway == GatewayLiveness::Gone && !participant.told_gone;
             if now_ns < participant.ask_ns && !is_newly_gone || participant.is_forgotten {
                 continue;
             }
@@ -150,7 +150,7 @@ impl Replica {
             } else {
                 age_ns >= MARKED_NS
             };
-            if !is_old && gateway == GatewayState::Alive || participant.is_busy {
+            if !is_old && gateway == GatewayLiveness::Alive || participant.is_busy {
                 continue;
             }
             participant.ask_ns = now_ns + age_ns.max(ASKED_AGAIN_NS);
@@ -158,8 +158,8 @@ impl Replica {
                 // Only a recovery from then on removes the mark, so the growing pauses must not skip that time.
                 participant.ask_ns = participant.ask_ns.min(participant.since_ns + FORGOTTEN_NS);
             }
-            participant.told_gone = gateway == GatewayState::Gone;
-            orphans.push(OrphanedAttempt {
+            participant.told_gone = gateway == GatewayLiveness::Gone;
+            orphans.push(OrphanedTxnAttempt {
                 id: *attempt,
                 anchor: anchor.clone(),
                 lock_keys: match participant.anchor {

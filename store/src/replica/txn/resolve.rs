@@ -12,20 +12,20 @@
 
 use super::super::large_write::{LargeWritePurpose, WriteChunks};
 use super::super::lock_table::LockHolder;
-use super::super::{Replica, ReplicaContext, Waiter};
+use super::super::{ReceivedRequest, Replica, ReplicaContext};
 use super::{done, encode, Answer, ParticipantId, TxnLock};
 use crate::bugs::{self, Bug};
-use crate::locks::{self, Attempt};
 use crate::metrics::Ending;
 use crate::notices::NOTES;
 use crate::payload::{WriteLimits, Writes};
+use crate::txn_records::{self, Attempt};
 use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
 use rangekv_proto::internal::txn_reply::{Replies, State};
 use rangekv_proto::internal::{LockRecord, ParticipantAddress};
-use rangekv_proto::Votes;
+use rangekv_proto::ParticipantVotes;
 use std::cmp::Ordering;
 
 /// The resolution of a participant's locks.
@@ -37,7 +37,7 @@ pub(in crate::replica) struct LockResolution {
     /// The anchor's record changes as well, not only locks in other ranges.
     with_anchor: bool,
     /// Those of the `Commit`; `None` for an `Abort`.
-    votes: Option<Votes>,
+    votes: Option<ParticipantVotes>,
 }
 
 /// What has become of a participant, and nothing else.
@@ -55,10 +55,10 @@ impl Replica {
     pub(super) fn resolve(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         id: ParticipantId,
         lock_keys: Vec<Bytes>,
-        votes: Option<Votes>,
+        votes: Option<ParticipantVotes>,
     ) {
         let descriptor = self.descriptor.as_ref().expect("a leader is initialised");
         let lead = self.lead.as_mut().expect("only a leader resolves");
@@ -121,7 +121,7 @@ impl Replica {
             return self.write_in_chunks(waiter, reply, chunks, purpose);
         }
         for key in values {
-            writes.extend(locks::writes(&locks::read(&view, &key).writes));
+            writes.extend(txn_records::writes(&txn_records::read(&view, &key).writes));
         }
         if ctx.wants_lock_keys() {
             self.note_author(resolving.written().cloned(), author);
@@ -217,7 +217,7 @@ impl Replica {
     pub(super) fn abort(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         attempt: Attempt,
         address: ParticipantAddress,
         lock_keys: Vec<Bytes>,
@@ -263,7 +263,7 @@ impl Replica {
     pub(super) fn probe(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         attempt: Attempt,
         address: ParticipantAddress,
     ) {
@@ -285,13 +285,13 @@ impl Replica {
         if participant.is_busy {
             return self.answer_now(ctx, waiter, known(Known::Later));
         }
-        let key = locks::key(&id.1, attempt, 0);
+        let key = txn_records::key(&id.1, attempt, 0);
         if bugs::active(Bug::ProbeOfUnapplied) && ctx.engine.get(&key).is_none() {
             return self.answer_now(ctx, waiter, known(Known::Refused));
         }
-        let record = locks::read(&self.pending_writes.over(&**ctx.engine), &key);
+        let record = txn_records::read(&self.pending_writes.over(&**ctx.engine), &key);
         let state = record.participant.unwrap_or_default();
-        let participants = locks::participants(&state).expect("the lock record is damaged");
+        let participants = txn_records::participants(&state).expect("the lock record is damaged");
         let replies = participant.replies.clone();
         let replies = replies.or(Some(state.replies).filter(|logged| !logged.is_empty()));
         let state = State {
@@ -314,7 +314,7 @@ impl Replica {
     pub(super) fn forget(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         id: ParticipantId,
     ) {
         let lead = self.lead.as_mut().expect("only a leader has marks");
@@ -358,7 +358,7 @@ impl Replica {
 const MARKS_WAIT_NS: u64 = 1_000_000_000;
 
 /// Whether a lock that `needs` these participants commits; `None` = it stays. No votes stand for an `Abort`.
-fn decide(votes: Option<Votes>, needs: u64) -> Option<bool> {
+fn decide(votes: Option<ParticipantVotes>, needs: u64) -> Option<bool> {
     votes.map_or(Some(false), |votes| {
         Some(votes.decide(needs)? || bugs::active(Bug::GroupCommitsAll))
     })
@@ -367,7 +367,7 @@ fn decide(votes: Option<Votes>, needs: u64) -> Option<bool> {
 impl TxnLock {
     /// Whether these votes end the lock. Members with different outcomes may have read its lock key, and each needs it until all its
     /// participants have voted.
-    fn ends_with(self, votes: Option<Votes>) -> bool {
+    fn ends_with(self, votes: Option<ParticipantVotes>) -> bool {
         let have_voted = votes.is_none_or(|it| self.needs & !(it.prepared | it.refused) == 0);
         have_voted || self.is_written && decide(votes, self.needs).is_some()
     }
@@ -390,7 +390,7 @@ impl LockResolution {
         let (attempt, anchor) = (self.id.0, &self.id.1);
         let (mut writes, mut values) = (Vec::with_capacity(self.locked.len() + 2), Vec::new());
         for (lock_key, locked) in self.locked.iter().filter(|(_, it)| !it.is_packed) {
-            let keys = (0..=locked.more).map(|n| locks::key(lock_key, attempt, n));
+            let keys = (0..=locked.more).map(|n| txn_records::key(lock_key, attempt, n));
             writes.extend(keys.clone().map(|key| (key, None)));
             if self.writes(locked) && (is_large || lock_key != anchor) {
                 values.extend(keys);
@@ -399,15 +399,15 @@ impl LockResolution {
         if !self.with_anchor || self.votes.is_none() {
             return (writes.into_iter().collect(), values);
         }
-        let key = locks::key(anchor, attempt, 0);
-        let mut record = locks::read(view, &key);
+        let key = txn_records::key(anchor, attempt, 0);
+        let mut record = txn_records::read(view, &key);
         // Whether the lock of a lock key ends. If it commits, its values are taken.
         let mut ends = |lock_key: &Bytes, encoded: &Bytes| {
             let at = self
                 .locked
                 .binary_search_by(|(other, _)| other.cmp(lock_key));
             if !is_large && at.is_ok_and(|at| self.writes(&self.locked[at].1)) {
-                writes.extend(locks::writes(encoded));
+                writes.extend(txn_records::writes(encoded));
             }
             at.is_ok()
         };
@@ -430,7 +430,7 @@ impl LockResolution {
         }
         let mut writes: Writes = writes.into_iter().collect();
         if !bugs::active(Bug::CommitWithoutMark) {
-            writes.insert(key, Some(locks::encode(&record)));
+            writes.insert(key, Some(txn_records::encode(&record)));
         }
         (writes, values)
     }

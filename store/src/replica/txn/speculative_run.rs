@@ -10,12 +10,12 @@
 
 use super::super::lock_table::AccessSet;
 use super::super::read_write_set::AccessTrackingView;
-use super::vote::{ParticipantChange, ParticipantOutcome, ParticipantTask};
+use super::prepare::{ParticipantOutcome, ParticipantTask, TxnStepEffect};
 use crate::bugs::{self, Bug};
 use crate::payload::Writes;
 use crate::pending_writes::LayeredView;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn, View, WatchTracker, SEED_STEP};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, WatchTracker, SEED_STEP};
 use rangekv_proto::internal::txn_request::SpeculativeRun;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl ParticipantTask {
     pub(super) fn run_speculatively(
         &self,
         speculative_run: &SpeculativeRun,
-        context: &Context<'_>,
+        context: &EvalContext<'_>,
         (view, watches): (&dyn View, &dyn WatchTracker),
         model: &dyn Evaluator,
         steps_max: u64,
@@ -59,7 +59,7 @@ impl ParticipantTask {
         let now_ms = self.before.now_ms.unwrap_or(context.now_ms);
         let Some(kept) = self.before.effects.get(..speculative_run.keep as usize) else {
             let why = "a speculative run keeps commands that were never sent";
-            return ParticipantOutcome::of(ParticipantChange::Impossible(why.into()), now_ms);
+            return ParticipantOutcome::of(TxnStepEffect::Impossible(why.into()), now_ms);
         };
         let mut effects = kept.to_vec();
         let mut all = if kept.len() == self.before.effects.len()
@@ -70,7 +70,7 @@ impl ParticipantTask {
             kept.iter().flat_map(|it| it.writes.clone()).collect()
         };
         let touching = AccessTrackingView::over(view, model);
-        let mut outcome = ParticipantOutcome::of(ParticipantChange::Refused, now_ms);
+        let mut outcome = ParticipantOutcome::of(TxnStepEffect::Refused, now_ms);
         let (mut refused, mut written, mut reply_bytes) = (Vec::new(), Writes::new(), 0);
         let counted = Txn::new(view);
         for (index, command) in (0..).zip(&self.commands) {
@@ -88,7 +88,7 @@ impl ParticipantTask {
             if reply_bytes > REPLIES_BYTES_MAX {
                 let why =
                     format!("the replies to a speculative run exceed {REPLIES_BYTES_MAX} bytes");
-                return ParticipantOutcome::of(ParticipantChange::Impossible(why), now_ms);
+                return ParticipantOutcome::of(TxnStepEffect::Impossible(why), now_ms);
             }
             outcome.add(reply, &txn);
             outcome.steps = steps_max - txn.steps_left();
@@ -107,10 +107,9 @@ impl ParticipantTask {
         }
         outcome.lookups = counted.lookups();
         outcome.touched = touching.into_touched(&written);
-        outcome.change = match ParticipantChange::outside(outcome.touched.lock_keys.keys(), context)
-        {
+        outcome.change = match TxnStepEffect::outside(outcome.touched.lock_keys.keys(), context) {
             Some(impossible) => impossible,
-            None => ParticipantChange::SpeculativeRun {
+            None => TxnStepEffect::SpeculativeRun {
                 effects,
                 writes: all,
                 refused,
@@ -122,8 +121,8 @@ impl ParticipantTask {
 
 impl ParticipantOutcome {
     /// The context of the next command: the attempt's time, and a seed that no earlier command has taken.
-    pub(super) fn next_context<'a>(&self, first: &Context<'a>) -> Context<'a> {
-        Context {
+    pub(super) fn next_context<'a>(&self, first: &EvalContext<'a>) -> EvalContext<'a> {
+        EvalContext {
             now_ms: self.now_ms,
             // The time may have jumped since the attempt began.
             uncertainty_ms: crate::clocks::uncertainty_ms(self.now_ms, first.ttl_start_ms()),
@@ -140,7 +139,7 @@ impl ParticipantOutcome {
     }
 
     /// Of no commands.
-    pub(super) fn of(change: ParticipantChange, now_ms: u64) -> ParticipantOutcome {
+    pub(super) fn of(change: TxnStepEffect, now_ms: u64) -> ParticipantOutcome {
         ParticipantOutcome {
             replies: Vec::new(),
             touched: AccessSet::default(),

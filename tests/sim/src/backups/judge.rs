@@ -14,9 +14,9 @@ use rangekv_backup::archive::contents::verifications_of;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::replay::{ArchiveReplay, KeyMapping};
 use rangekv_backup::{verify, Error};
-use rangekv_model::eval::{Context, Evaluator, Txn, View};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
 use rangekv_model_dynamo::DynamoModel;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::backup::Catalog;
@@ -89,7 +89,7 @@ pub(super) fn has_point_after(shared: &Shared, from_ms: u64) -> Result<(), Error
 
 /// The reply to a command on a restored state, before any key has expired.
 fn evaluate(model: &dyn Evaluator, state: &dyn View, command: &Bytes) -> Bytes {
-    let context = Context {
+    let context = EvalContext {
         now_ms: 1,
         uncertainty_ms: 0,
         latest_ms: 1,
@@ -185,7 +185,7 @@ impl Cluster {
             evaluate(
                 &RedisModel,
                 state,
-                &encode_command(Protocol::Resp2, Database::new(0), args),
+                &encode_command(RespVersion::Resp2, Database::new(0), args),
             )
         };
         let (client, (began, ended)) = (

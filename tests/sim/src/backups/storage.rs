@@ -13,9 +13,9 @@ use rangekv_backup::archive::{Archive, EncryptionKeys};
 use rangekv_backup::environment::{ArchiveStorage, CallFuture, DestinationCluster, SourceCluster};
 use rangekv_backup::log_shipper::Settings;
 use rangekv_backup::replay::{ArchiveReplay, KeyMapping, ReplayedChanges};
-use rangekv_backup::restore::{everything, table, BulkLoader, RestoreSite};
+use rangekv_backup::restore::{everything, table, BulkLoader, RestoreTarget};
 use rangekv_backup::Error;
-use rangekv_model_dynamo::codec::encode_item;
+use rangekv_model_dynamo::item_codec::encode_item;
 use rangekv_model_dynamo::keys;
 use rangekv_node::backups::continuous::ContinuousBackupTask;
 use rangekv_node::backups::storage::{ExternalStorage, TableTransferResult};
@@ -143,7 +143,7 @@ impl ExternalStorage for SimStorage {
 
     fn import<'a>(
         &'a self,
-        site: RestoreSite<'a>,
+        site: RestoreTarget<'a>,
         (table, loader): (&'a TableRecord, &'a mut BulkLoader<'_>),
         input: &'a ImportInput,
         mut job: TableTransfer,

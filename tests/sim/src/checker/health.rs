@@ -10,7 +10,7 @@ use crate::node::Process;
 use crate::world::schedule::{Time, MS, SEC};
 use parking_lot::Mutex;
 use rangekv_node::admin;
-use rangekv_node::health::monitor::{self, ProcessReadings};
+use rangekv_node::health::monitor::{self, ProcessMetrics};
 use rangekv_node::health::{FailingCheck, Severity};
 use rangekv_pd::leader::DISK_FREE_BYTES_MIN;
 use std::collections::VecDeque;
@@ -80,13 +80,13 @@ impl Process {
         let read = move || {
             let gauges = machine.gauges.lock();
             let disk_free_bytes = gauges.disk_free_bytes.unwrap_or(1 << 40);
-            ProcessReadings {
+            ProcessMetrics {
                 is_disk_full: disk_free_bytes < DISK_FREE_BYTES_MIN,
                 disk_free_bytes,
                 memory_short: gauges.is_memory_short.then(|| "memory is short".into()),
                 requests: redis.metrics.totals()[0],
                 errors: redis.metrics.errors().into_iter().collect(),
-                ..ProcessReadings::default()
+                ..ProcessMetrics::default()
             }
         };
         let watch = monitor::watch(self.node.clone(), read);

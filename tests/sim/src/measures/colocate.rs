@@ -9,7 +9,7 @@ use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
 use rangekv_model_redis::layout::keys::{record_key, Database};
-use rangekv_pd::operator::Scheduler;
+use rangekv_pd::operator::SchedulerKind;
 use rangekv_proto::internal::placement_command::{Kind, SetConfig};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
@@ -104,7 +104,7 @@ impl Cluster {
     }
 
     /// How many operators the `chosen` schedulers have proposed.
-    pub(super) fn proposed(&self, chosen: impl Fn(Scheduler) -> bool) -> u64 {
+    pub(super) fn proposed(&self, chosen: impl Fn(SchedulerKind) -> bool) -> u64 {
         let leader = self.placement_leader();
         let all = leader
             .into_iter()

@@ -9,10 +9,10 @@ use crate::world::schedule::{Time, SEC};
 use bytes::Bytes;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::Rng;
-use rangekv_node::admin::groups::ask;
+use rangekv_node::admin::raft_state::ask;
 use rangekv_node::consistency::check;
 use rangekv_node::consistency::record::{
-    ConsistencyCheck, FindingKind, FindingState, ReplicaFinding,
+    ConsistencyCheck, ReplicaFault, ReplicaFaultKind, ReplicaFaultState,
 };
 use rangekv_proto::internal::admin_command::{Kind, Rebuild};
 use rangekv_proto::internal::placement_command::{self, SetConfig};
@@ -66,9 +66,9 @@ pub fn change_records(seed: u64) -> Result<Time, String> {
     let victims = BTreeSet::from_iter(victims.iter().map(|node| cluster.nodes[*node].store.0));
 
     let began = cluster.schedule.now();
-    let is_mended = |all: &[ReplicaFinding]| {
+    let is_mended = |all: &[ReplicaFault]| {
         let is_closed =
-            |it: &ReplicaFinding| it.kind == FindingKind::Differs && it.closed_ms.is_some();
+            |it: &ReplicaFault| it.kind == ReplicaFaultKind::Differs && it.closed_ms.is_some();
         all.iter().all(is_closed) && BTreeSet::from_iter(all.iter().map(|it| it.store)) == victims
     };
     // A crash between two replacements may leave the second one to a person (suspects-last).
@@ -187,7 +187,7 @@ impl Cluster {
     }
 
     /// What the status shows.
-    fn findings(&self) -> Vec<ReplicaFinding> {
+    fn findings(&self) -> Vec<ReplicaFault> {
         let leader = self
             .led()
             .into_iter()
@@ -228,8 +228,8 @@ impl Cluster {
         all.clone()
             .for_each(|node| self.tamper(node, record, own(node)));
         let check = self.check(Some(range.id), None)?;
-        let is_open = |it: &&ReplicaFinding| {
-            (it.kind, it.state) == (FindingKind::NoMajority, FindingState::Open)
+        let is_open = |it: &&ReplicaFault| {
+            (it.kind, it.state) == (ReplicaFaultKind::NoMajority, ReplicaFaultState::Open)
         };
         let are_kept = all
             .clone()
@@ -249,7 +249,9 @@ impl Cluster {
             }
         }
         let (check, findings) = (self.check(None, None)?, self.findings());
-        let are_closed = findings.iter().all(|it| it.state != FindingState::Open);
+        let are_closed = findings
+            .iter()
+            .all(|it| it.state != ReplicaFaultState::Open);
         if !check.findings.is_empty() || !check.skipped.is_empty() || !are_closed {
             return Err(format!("all replicas are equal: {check:?}, {findings:?}"));
         }

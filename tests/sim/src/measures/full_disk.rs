@@ -8,7 +8,7 @@ use crate::faults::{Class, Faults};
 use crate::placement::masters;
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
-use rangekv_pd::view::DiskSpace;
+use rangekv_pd::view::FreeSpaceLevel;
 
 const MIB: u64 = 1 << 20;
 /// What a scenario waits for has happened after this time.
@@ -48,7 +48,7 @@ pub fn fill_disks(seed: u64) -> Result<Time, String> {
         let disk = it
             .placement_leader()
             .and_then(|it| Some(it.store(victim)?.disk));
-        disk == Some(DiskSpace::Enough) && it.placement_unrest().is_none()
+        disk == Some(FreeSpaceLevel::Enough) && it.placement_unrest().is_none()
     })?;
 
     let all = 0..cluster.nodes.len();

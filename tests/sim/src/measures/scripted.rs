@@ -14,7 +14,7 @@ use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_node::admin::CALL_TIME_MAX;
 use rangekv_proto::database_settings::DatabaseSettings;
 use rangekv_proto::internal::MetadataSet;
-use rangekv_router::txn::Metrics;
+use rangekv_router::txn::TxnMetrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The number of data ranges. They have the same number of slots.
@@ -160,7 +160,7 @@ impl Scripted {
     }
 
     /// Reads a counter of a node, and resets it.
-    pub fn take(&mut self, node: usize, counter: fn(&Metrics) -> &AtomicU64) -> u64 {
+    pub fn take(&mut self, node: usize, counter: fn(&TxnMetrics) -> &AtomicU64) -> u64 {
         let node = &self.0.nodes[node].process().node;
         counter(&node.transactions.metrics).swap(0, Ordering::Relaxed)
     }

@@ -11,7 +11,7 @@ use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::join;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_node::admin::ClusterAdmin;
 use rangekv_proto::{RequestError, Response};
@@ -179,7 +179,7 @@ impl Clients<'_> {
         let sub_requests = both.map(|Hash { name, .. }| SubRequest {
             lock_keys: vec![(keys::record_key(Database::new(0), name.as_bytes()), true)],
             command: encode_command(
-                Protocol::Resp2,
+                RespVersion::Resp2,
                 Database::new(0),
                 &words(&format!("PERSIST {name}")),
             ),

@@ -12,9 +12,9 @@ use futures::channel::oneshot::{channel, Sender};
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_backup::restore::{everything, RestoreSite};
+use rangekv_backup::restore::{everything, RestoreTarget};
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_node::admin::CALL_TIME_MAX;
 use rangekv_node::tables::DynamoBackend;
@@ -28,11 +28,11 @@ use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
 use rangekv_router::txn::work::{SubRequest, TxnNextStep, Vote};
-use rangekv_router::txn::work::{TxnProfile, TxnWork};
+use rangekv_router::txn::work::{TxnProperties, TxnWork};
 use rangekv_router::txn::TxnFailure;
-use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, RangeSelector};
+use rangekv_router_dynamo::backend::{Backend, CrossRangeHints, RangeSelector};
 use rangekv_router_dynamo::error::DynamoError;
-use rangekv_router_dynamo::{answer, target_of, Caller};
+use rangekv_router_dynamo::{answer, target_of, CallerContext};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -50,7 +50,7 @@ pub(super) struct World {
     pub calls: Vec<(Call, Sender<Response>)>,
     pub led: Vec<Led>,
     /// The shards of each running store, in a run with searches.
-    pub indexes: Vec<(StoreId, std::sync::Weak<rangekv_model_search::Indexes>)>,
+    pub indexes: Vec<(StoreId, std::sync::Weak<rangekv_model_search::StoreIndexes>)>,
     pub is_healed: bool,
     pub loads_under_faults: u64,
     pub archives: Arc<Mutex<crate::backups::storage::Archives>>,
@@ -68,7 +68,7 @@ pub(super) struct TaskGateway {
     stale: Option<TableRecord>,
     /// A node answers each whole request, with the product's backend.
     is_of_node: bool,
-    cross_range_items: Arc<CrossRangeItems>,
+    cross_range_items: Arc<CrossRangeHints>,
 }
 
 impl TaskGateway {
@@ -144,7 +144,7 @@ impl TaskGateway {
 
     /// Sends a request as a client does.
     pub async fn ask(&self, operation: &str, request: &Json) -> Result<Json, DynamoError> {
-        let caller = Caller {
+        let caller = CallerContext {
             region: "sim".into(),
             host: "sim".into(),
             access: None,
@@ -222,14 +222,14 @@ impl TaskGateway {
             to: RangeSelector::At(keys::record_key(db, &args[1])),
             evaluator: EvaluatorId::REDIS,
             read_only: args[0] == "GET" || args[0] == "HKEYS",
-            command: encode_command(Protocol::Resp2, db, &args),
+            command: encode_command(RespVersion::Resp2, db, &args),
         };
         self.call(Call::Ask(GatewayRequest::Command(command))).await
     }
 
     /// All records of database 0, garbage included.
     pub async fn redis_records(&self) -> BTreeMap<Bytes, Bytes> {
-        let site = RestoreSite {
+        let site = RestoreTarget {
             destination: self,
             world: self,
         };
@@ -321,7 +321,7 @@ impl Backend for TaskGateway {
         self
     }
 
-    fn cross_range_items(&self) -> &CrossRangeItems {
+    fn cross_range_items(&self) -> &CrossRangeHints {
         &self.cross_range_items
     }
 
@@ -368,8 +368,8 @@ pub(super) fn words(line: &str) -> Vec<Bytes> {
 pub(super) struct AtomicCommands(pub Vec<SubRequest>);
 
 impl TxnWork for AtomicCommands {
-    fn profile(&self) -> TxnProfile {
-        TxnProfile::of(EvaluatorId::REDIS)
+    fn profile(&self) -> TxnProperties {
+        TxnProperties::of(EvaluatorId::REDIS)
     }
 
     fn next(&mut self, replies: Vec<Bytes>, _: &Routes) -> TxnNextStep {

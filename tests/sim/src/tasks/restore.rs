@@ -23,7 +23,7 @@ use rangekv_backup::environment::{
     self, ArchiveStorage, BackupEnvironment, DestinationCluster, SourceCluster,
 };
 use rangekv_backup::restore::{
-    everything, restore, standby, BulkLoader, RestoreObserver, RestoreScope, RestoreSite,
+    everything, restore, standby, BulkLoader, RestoreObserver, RestoreScope, RestoreTarget,
 };
 use rangekv_backup::Error;
 use rangekv_model_redis::layout::{keys, value};
@@ -191,8 +191,8 @@ impl Scenario<'_> {
         )
     }
 
-    fn site(&self) -> RestoreSite<'_> {
-        RestoreSite {
+    fn site(&self) -> RestoreTarget<'_> {
+        RestoreTarget {
             destination: self.gateway,
             world: self.gateway,
         }

@@ -8,8 +8,8 @@ use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::environment::{CallFuture, DestinationCluster, SourceCluster};
-use rangekv_backup::restore::keys::{KeyRestore, KeyState};
-use rangekv_backup::restore::{RestoreObserver, RestoreSite};
+use rangekv_backup::restore::keys::{KeyRestore, KeyRestoreState};
+use rangekv_backup::restore::{RestoreObserver, RestoreTarget};
 use rangekv_proto::backup::{answer, order, question, Description, Outcome};
 use rangekv_proto::StoreId;
 use rangekv_router_redis::reply;
@@ -79,7 +79,7 @@ impl Clients {
     async fn restore(&self, archive: &Archive, (at_ms, values): &Point) {
         let (states, overwrites) = (RefCell::new(BTreeMap::new()), self.gateway.draw(3) > 0);
         let keys = KeyRestore {
-            site: RestoreSite {
+            site: RestoreTarget {
                 destination: self,
                 world: &self.gateway,
             },
@@ -110,7 +110,7 @@ impl Clients {
                 (Some(None), _) => continue,
                 (Some(Some(last)), _) if *last != "earlier" || !overwrites => last.to_string(),
                 (last, None) => last.copied().flatten().unwrap_or_default().to_owned(),
-                _ if matches!(state, Some(KeyState::Failed(_))) => continue,
+                _ if matches!(state, Some(KeyRestoreState::Failed(_))) => continue,
                 (_, Some(stored)) => stored.to_string(),
             };
             assert_eq!(found, expected, "{name} after a restore of keys: {state:?}");

@@ -13,7 +13,7 @@ use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::join;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::search::SearchInvocation;
@@ -105,7 +105,7 @@ impl Clients {
             name,
             args: words(line),
             db: DATABASE,
-            protocol: Protocol::Resp2,
+            protocol: RespVersion::Resp2,
             rights: None,
         };
         let reply = self.search.run(&self.gateway, &command).await;
@@ -175,7 +175,11 @@ impl Clients {
                     let (number, both) = (self.next(), [hash, (hash + 1) % HASHES]);
                     let sub_requests = both.map(|hash| SubRequest {
                         lock_keys: vec![(record(hash), true)],
-                        command: encode_command(Protocol::Resp2, DATABASE, &self.set(hash, number)),
+                        command: encode_command(
+                            RespVersion::Resp2,
+                            DATABASE,
+                            &self.set(hash, number),
+                        ),
                     });
                     let request =
                         GatewayRequest::Transaction(Box::new(AtomicCommands(sub_requests.into())));
@@ -214,7 +218,7 @@ impl Clients {
             start,
             EvaluatorId::REDIS,
             false,
-            encode_command(Protocol::Resp2, DATABASE, &page),
+            encode_command(RespVersion::Resp2, DATABASE, &page),
         );
         let is_whole = |page: &Bytes| {
             let next = reply::array(page).and_then(|it| reply::bulk(&it[0])?);
@@ -347,7 +351,7 @@ fn command(at: Bytes, evaluator: EvaluatorId, read_only: bool, command: Bytes) -
 
 /// A write to one hash.
 fn single(hash: usize, args: Vec<Bytes>) -> GatewayRequest {
-    let encoded = encode_command(Protocol::Resp2, DATABASE, &args);
+    let encoded = encode_command(RespVersion::Resp2, DATABASE, &args);
     command(record(hash), EvaluatorId::REDIS, false, encoded)
 }
 

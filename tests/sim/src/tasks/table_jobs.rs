@@ -12,7 +12,7 @@ use super::gateway::TaskGateway;
 use crate::backups::storage::{item, BUCKET, DAMAGED, FILE_ITEMS};
 use crate::world::schedule::{MS, SEC};
 use futures::join;
-use rangekv_backup::restore::{everything, table, RestoreSite};
+use rangekv_backup::restore::{everything, table, RestoreTarget};
 use rangekv_node::admin::jobs;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::{load, Scope, TableTransfer};
@@ -365,7 +365,7 @@ impl Scenario<'_> {
                 .set(self.notes.changes.get() + u64::from(is_done));
         }
         // The record of a load that was cut off stays for two minutes, and so may its items.
-        let site = RestoreSite {
+        let site = RestoreTarget {
             destination: &self.gateway,
             world: &self.gateway,
         };

@@ -11,13 +11,14 @@
 
 use crate::history::{Op, Reply};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn, View};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
 use rangekv_model_dynamo::command::{
-    self, DynamoCommand, Expressions, ItemAction, ItemOperation, OperationResult, TableInfo,
+    self, DynamoCommand, ItemAction, ItemOperation, OperationExpressions, OperationResult,
+    TableInfo,
 };
+use rangekv_model_dynamo::idempotency::IdempotencyToken;
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema, KeyType};
-use rangekv_model_dynamo::token::IdempotencyToken;
 use rangekv_model_dynamo::value::{DynamoValue, Item};
 use rangekv_model_dynamo::{keys, DynamoModel};
 use rangekv_router::txn::work::TxnWork;
@@ -104,7 +105,7 @@ impl ItemOp {
             verb: ItemAction::Get,
             table: table(),
             item: Item::from([("pk".into(), text(name))]),
-            expressions: Expressions::default(),
+            expressions: OperationExpressions::default(),
             want_old: false,
             want_new: true,
             want_failed: true,
@@ -200,7 +201,7 @@ pub fn shown(op: &Op, reply: &Reply) -> Option<Option<i64>> {
 pub struct Items<V>(pub Arc<V>);
 
 impl<V: View + Send + Sync> Evaluator for Items<V> {
-    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+    fn evaluate(&self, context: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         if crate::bugs::is_planted("condition_below_pending_writes") {
             // The bug: see only applied writes, not those that are proposed but not applied.
             let mut blind = Txn::new(&*self.0);
@@ -227,7 +228,7 @@ impl<V: View + Send + Sync> Evaluator for Items<V> {
 
     fn before_split(
         &self,
-        context: &Context<'_>,
+        context: &EvalContext<'_>,
         cut: &[u8],
         txn: &mut Txn<'_>,
     ) -> Result<(), String> {
@@ -275,7 +276,7 @@ mod tests {
         ] {
             let before = records.clone();
             let mut txn = Txn::new(&before);
-            let context = Context {
+            let context = EvalContext {
                 now_ms: 1,
                 uncertainty_ms: 0,
                 latest_ms: 1,

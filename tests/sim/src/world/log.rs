@@ -7,7 +7,9 @@
 use super::random::Fnv;
 use raft::eraftpb::{Entry, HardState};
 use rangekv_proto::RangeId;
-use rangekv_store::log::{GroupLog, RaftLog, ReadWork, RecoveredLog, SyncJob, Tombstone};
+use rangekv_store::log::{
+    RaftLog, ReadWork, RecoveredGroupLog, RecoveredLog, ReplicaTombstone, SyncJob,
+};
 use rangekv_store::payload::{self, EntryPayload};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -45,7 +47,7 @@ impl GroupLogCopy {
         self.entries.get(i as usize).copied()
     }
 
-    fn of(log: &GroupLog) -> GroupLogCopy {
+    fn of(log: &RecoveredGroupLog) -> GroupLogCopy {
         GroupLogCopy {
             term: log.hard_state.term,
             vote: log.hard_state.vote,
@@ -232,7 +234,7 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
         self.log.reset(group, index, term, hs);
     }
 
-    fn destroy(&mut self, group: RangeId, tombstone: Tombstone) {
+    fn destroy(&mut self, group: RangeId, tombstone: ReplicaTombstone) {
         self.stage(LogOp::Destroy(group));
         self.log.destroy(group, tombstone);
     }
@@ -291,7 +293,7 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
         Ok(freed.unwrap_or_else(|error| std::panic::panic_any(DiskFailure(error.to_string()))))
     }
 
-    fn rewrite(&mut self, group: RangeId, state: &GroupLog) {
+    fn rewrite(&mut self, group: RangeId, state: &RecoveredGroupLog) {
         self.log.rewrite(group, state);
     }
 

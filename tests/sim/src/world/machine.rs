@@ -1,4 +1,4 @@
-//! The links and gauges of a simulated store: its [`LocalMachine`], and its way to all [`Stores`].
+//! The links and gauges of a simulated store: its [`LocalMachine`], and its way to all [`StoreSender`].
 
 use super::runtime::{Effect, SimWorld};
 use super::schedule::SEC;
@@ -13,7 +13,7 @@ use rangekv_pd::store_latency::LatencyMeter;
 use rangekv_proto::internal::Heartbeat;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId};
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_store::event::Event;
 use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::{PeerLiveness, StoreShared};
@@ -104,7 +104,7 @@ impl LocalMachine for SimMachine {
     }
 }
 
-impl Stores for SimMachine {
+impl StoreSender for SimMachine {
     fn local(&self) -> StoreId {
         self.me
     }

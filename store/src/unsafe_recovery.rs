@@ -16,7 +16,7 @@
 //! A range that was being merged can't be recovered here: two logs decide its outcome.
 
 use crate::admin::conf_change::{changed, raft_change};
-use crate::log::{GroupLog, RaftLog, Tombstone};
+use crate::log::{RaftLog, RecoveredGroupLog, ReplicaTombstone};
 use crate::meta::ApplyState;
 use crate::payload::{self, EntryPayload};
 use prost::Message as _;
@@ -38,7 +38,7 @@ pub struct LogEnd {
 
 /// A replica on the disk of a stopped store.
 #[derive(Clone, Debug)]
-pub struct SurvivorState {
+pub struct SurvivingReplica {
     /// Its id, which no other replica of the range has.
     pub id: ReplicaId,
     /// The store that holds it.
@@ -49,7 +49,7 @@ pub struct SurvivorState {
     pub applied: ApplyState,
     /// The replica was part of a merge when its store stopped.
     pub merging: bool,
-    log: GroupLog,
+    log: RecoveredGroupLog,
     /// The log ends before the applied index, as after a snapshot, so it begins anew.
     anew: bool,
 }
@@ -72,14 +72,14 @@ pub enum RecoveryRefusal {
     },
 }
 
-impl SurvivorState {
+impl SurvivingReplica {
     /// Creates a survivor from a replica's log and state.
     pub fn new(
         (id, store): (ReplicaId, StoreId),
         descriptor: RangeDescriptor,
         applied: ApplyState,
         merging: bool,
-        log: Option<GroupLog>,
+        log: Option<RecoveredGroupLog>,
     ) -> Self {
         let mut log = log.unwrap_or_default();
         // The worker does the same when it starts.
@@ -91,7 +91,7 @@ impl SurvivorState {
             log.hard_state.term = log.hard_state.term.max(log.truncated_term);
         }
         log.hard_state.commit = log.hard_state.commit.max(applied.index);
-        SurvivorState {
+        SurvivingReplica {
             id,
             store,
             descriptor,
@@ -225,7 +225,7 @@ impl SurvivorState {
 
     /// Stages this replica's tombstone, because another survivor was chosen.
     pub fn stand_down(&self, log: &mut dyn RaftLog) {
-        let tombstone = Tombstone {
+        let tombstone = ReplicaTombstone {
             replica: self.id,
             conf_version: self.descriptor.epoch.conf_version,
         };

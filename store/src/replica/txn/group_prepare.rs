@@ -8,10 +8,10 @@
 //! can close one, which [`GROUP_WAITS_NS`] ends.
 
 use super::super::lock_table::{AccessSet, LockAccess, LockHolder, LockRequester, NEW};
-use super::super::{Replica, ReplicaContext, Waiter};
-use super::{Answer, Transactions};
-use crate::locks::Attempt;
+use super::super::{ReceivedRequest, Replica, ReplicaContext};
+use super::{Answer, LeaderTxnState};
 use crate::metrics::Vote;
+use crate::txn_records::Attempt;
 use bytes::Bytes;
 use rangekv_model::eval::Evaluator;
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ fn seniority(group: Attempt) -> (u64, Attempt) {
     (group.number, group)
 }
 
-impl Transactions {
+impl LeaderTxnState {
     fn may_wait_for(&self, group: Attempt, holder: LockHolder, now_ns: u64) -> bool {
         let LockHolder::Attempt(other) = holder else {
             return false;
@@ -74,10 +74,10 @@ impl Replica {
     pub(super) fn admit_group<'a>(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         group: Attempt,
         lock_keys: impl Iterator<Item = &'a Bytes>,
-    ) -> Option<Waiter> {
+    ) -> Option<ReceivedRequest> {
         let lead = self.lead.as_mut().expect("only a leader votes");
         let (who, place, now_ns) = (LockRequester::Attempt(group), waiter.place, ctx.now.mono_ns);
         if lead.table.is_empty() {
@@ -116,7 +116,9 @@ impl Replica {
                 let behind = younger
                     .into_iter()
                     .flat_map(|it| lead.table.take_requests_of(it));
-                let behind: Vec<Waiter> = behind.map(|it| Waiter { place: NEW, ..it }).collect();
+                let behind: Vec<ReceivedRequest> = behind
+                    .map(|it| ReceivedRequest { place: NEW, ..it })
+                    .collect();
                 for waiter in std::iter::once(waiter).chain(behind) {
                     self.admit(ctx, waiter, false);
                 }

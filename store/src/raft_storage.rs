@@ -6,10 +6,10 @@
 //! Invariants: `entries` follow `truncated_index` without gaps; no entry above the applied index is
 //! ever compacted (durable-before-truncated, I4).
 
-use crate::backlog::Backlog;
+use crate::backlog::RaftLogBacklog;
 use crate::codec::{get_bytes, put_bytes};
 use crate::engine::{Snapshot, StateEngine};
-use crate::log::{entry_bytes, GroupLog};
+use crate::log::{entry_bytes, RecoveredGroupLog};
 use crate::meta::{ApplyState, MergeRole};
 use bytes::{Buf, BufMut, Bytes};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot as RaftSnapshot};
@@ -45,7 +45,7 @@ pub fn conf_state(d: &RangeDescriptor) -> ConfState {
 
 /// The data of a raft snapshot message, besides its index, term and configuration.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SnapshotData {
+pub struct SnapshotRangeInfo {
     /// The range's clock, see [`crate::meta::ApplyState`], ms.
     pub clock_ms: u64,
     /// Its timeline hash.
@@ -56,7 +56,7 @@ pub struct SnapshotData {
     pub descriptor: RangeDescriptor,
 }
 
-impl SnapshotData {
+impl SnapshotRangeInfo {
     /// Clock (u64, big-endian), length and bytes of the merge record, descriptor (protobuf). A timeline hash comes before the descriptor,
     /// behind a byte 0, with which no protobuf begins.
     pub fn encode(&self) -> Bytes {
@@ -79,7 +79,7 @@ impl SnapshotData {
         let merging = get_bytes(&mut bytes).ok()?;
         let has_timeline = bytes.len() > 8 && bytes[0] == 0;
         let timeline = has_timeline.then(|| bytes.split_to(9).slice(1..).get_u64());
-        Some(SnapshotData {
+        Some(SnapshotRangeInfo {
             clock_ms,
             timeline: timeline.unwrap_or(0),
             merging: if merging.is_empty() {
@@ -93,13 +93,13 @@ impl SnapshotData {
 }
 
 /// The log, hard state and configuration that raft-rs reads for one group.
-pub struct GroupStorage {
+pub struct RaftStorage {
     entries: VecDeque<Entry>,
     entries_bytes: u64,
     truncated_index: u64,
     truncated_term: u64,
     /// What is truncated, and can still be read.
-    pub backlog: Backlog,
+    pub backlog: RaftLogBacklog,
     hard_state: HardState,
     /// The applied state that the state engine shows now, without the current round's batch.
     pub applied: ApplyState,
@@ -120,21 +120,21 @@ pub struct GroupStorage {
     in_flight: RefCell<BTreeMap<ReplicaId, Arc<()>>>,
 }
 
-impl GroupStorage {
+impl RaftStorage {
     /// Creates the storage of a group from its log and state.
     pub fn new(
-        log: GroupLog,
+        log: RecoveredGroupLog,
         applied: ApplyState,
         descriptor: Option<RangeDescriptor>,
         engine: Arc<dyn StateEngine>,
     ) -> Self {
         let entries_bytes = log.entries.iter().map(entry_bytes).sum();
-        GroupStorage {
+        RaftStorage {
             entries: log.entries.into(),
             entries_bytes,
             truncated_index: log.truncated_index,
             truncated_term: log.truncated_term,
-            backlog: Backlog::new(log.truncated_index, log.truncated_term),
+            backlog: RaftLogBacklog::new(log.truncated_index, log.truncated_term),
             hard_state: log.hard_state,
             applied,
             descriptor,
@@ -246,7 +246,7 @@ impl GroupStorage {
         self.entries_bytes = 0;
         self.truncated_index = index;
         self.truncated_term = term;
-        self.backlog = Backlog::new(index, term);
+        self.backlog = RaftLogBacklog::new(index, term);
     }
 
     /// Index of the last entry.
@@ -282,8 +282,8 @@ impl GroupStorage {
     }
 
     /// The group's whole live state, for rewriting it at the log's tail.
-    pub fn to_group_log(&self) -> GroupLog {
-        GroupLog {
+    pub fn to_group_log(&self) -> RecoveredGroupLog {
+        RecoveredGroupLog {
             hard_state: self.hard_state.clone(),
             truncated_index: self.truncated_index,
             truncated_term: self.truncated_term,
@@ -329,7 +329,7 @@ impl GroupStorage {
     }
 }
 
-impl Storage for GroupStorage {
+impl Storage for RaftStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(RaftState {
             hard_state: self.hard_state.clone(),
@@ -404,7 +404,7 @@ impl Storage for GroupStorage {
         {
             return Err(unavailable);
         }
-        let data = SnapshotData {
+        let data = SnapshotRangeInfo {
             clock_ms: shown.clock_ms,
             timeline: shown.timeline,
             merging: self.merging.clone(),

@@ -16,7 +16,7 @@
 //! nothing of the time before: gateways ask the range to which they sent the write. That one answers whatever its bounds are
 //! now.
 
-use super::{Replica, ReplicaContext, Waiter};
+use super::{ReceivedRequest, Replica, ReplicaContext};
 use crate::bugs::{self, Bug};
 use crate::codec::{get_varint, put_varint, CorruptBytes};
 use crate::metrics::Refusal;
@@ -63,7 +63,7 @@ fn take(from: &mut Bytes) -> Result<(WriteId, Option<Bytes>), CorruptBytes> {
 
 /// Outcomes in the order in which they were applied.
 #[derive(Default)]
-struct OutcomeChunk {
+struct WriteOutcomeBatch {
     bytes: Vec<u8>,
     /// Ids and replies in the order of the ids, once somebody has asked and no more are added.
     sorted: Option<Vec<(WriteId, Option<Bytes>)>>,
@@ -73,7 +73,7 @@ struct OutcomeChunk {
     latest_ns: u64,
 }
 
-impl OutcomeChunk {
+impl WriteOutcomeBatch {
     fn all(&self) -> impl Iterator<Item = (WriteId, Option<Bytes>)> {
         let mut rest = Bytes::copy_from_slice(&self.bytes);
         std::iter::from_fn(move || {
@@ -103,7 +103,7 @@ impl OutcomeChunk {
 
 /// The outcomes of recent writes that one replica remembers.
 pub(super) struct WriteOutcomes {
-    chunks: VecDeque<OutcomeChunk>,
+    chunks: VecDeque<WriteOutcomeBatch>,
     bytes: usize,
     /// No entry of a later term is forgotten.
     forgotten_term: u64,
@@ -129,9 +129,9 @@ impl WriteOutcomes {
             return;
         }
         let is_full =
-            |chunk: &OutcomeChunk| chunk.bytes.len() + outcomes.len() > bytes_max / CHUNKS;
+            |chunk: &WriteOutcomeBatch| chunk.bytes.len() + outcomes.len() > bytes_max / CHUNKS;
         if self.chunks.back().is_none_or(is_full) {
-            self.chunks.push_back(OutcomeChunk::default());
+            self.chunks.push_back(WriteOutcomeBatch::default());
         }
         let chunk = self.chunks.back_mut().expect("just added");
         chunk.bytes.extend_from_slice(outcomes);
@@ -182,7 +182,7 @@ pub(super) struct FencedWrites(BTreeSet<WriteId>);
 
 impl FencedWrites {
     /// Whether this request must not write any more.
-    pub fn has(&self, waiter: &Waiter) -> bool {
+    pub fn has(&self, waiter: &ReceivedRequest) -> bool {
         !self.0.is_empty() && waiter.write_id().is_some_and(|id| self.0.contains(&id))
     }
 }
@@ -192,7 +192,7 @@ impl Replica {
     pub(super) fn tell_outcome(
         &mut self,
         ctx: &ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         id: WriteId,
         term: u64,
     ) {
@@ -248,7 +248,7 @@ impl Replica {
     }
 
     /// Refuses a write that this leader has said to be absent.
-    pub(super) fn refuse_absent(&self, waiter: Waiter) {
+    pub(super) fn refuse_absent(&self, waiter: ReceivedRequest) {
         let why = "its sender was told that it has not taken effect".into();
         self.refuse(waiter, Refusal::Absent, RequestError::Unavailable(why));
     }

@@ -26,7 +26,7 @@ use rangekv_proto::internal::{Addresses, LockRecord, ParticipantAddress};
 use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
 
-pub use rangekv_proto::AttemptId as Attempt;
+pub use rangekv_proto::TxnAttemptId as Attempt;
 
 /// Bytes after the lock key in a record's key.
 const SUFFIX: usize = 3 * 8 + 4;

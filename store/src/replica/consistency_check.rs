@@ -9,7 +9,7 @@
 //!   Its leader then sends it entries again, although a snapshot may be under way.
 //! - damaged-leads-last: a replica that may have keys in a damaged file leads only if no other voter does, because a leader reads its records.
 
-use super::{Replica, ReplicaContext, Waiter};
+use super::{ReceivedRequest, Replica, ReplicaContext};
 use crate::engine::FileDamage;
 use crate::event::ClockReading;
 use crate::{meta, payload};
@@ -52,7 +52,7 @@ impl Replica {
     pub(crate) fn propose_checksum(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         wanted: &Checksum,
     ) {
         // same-entry-same-state

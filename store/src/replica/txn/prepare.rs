@@ -10,33 +10,33 @@
 //! - Only the first step of an attempt in this range may wait. Then the attempt holds nothing here. It may hold lock keys of
 //!   ranges with lower keys, since gateways reserve range after range in key order. So no cycle can form
 //!   (ordered-waiting).
-//! - The `Prepare` of a [`group`] may wait for older groups.
+//! - The `Prepare` of a [`group_prepare`] may wait for older groups.
 //! - All others are refused at once if they touch a lock key that somebody holds or waits for.
 //! - Time stands still for an attempt from its first command in this range. So no key expires between two commands.
 //! - The worker never iterates over many writes of earlier steps. Another thread does.
 
 use super::super::evaluate::context;
-use super::super::large_write::{LargeWritePurpose, WriteForm};
+use super::super::large_write::{LargeWritePurpose, WholeOrChunked};
 use super::super::lock_table::{AccessSet, LockAccess, LockHolder, LockMode, LockRequester};
 use super::super::read_write_set::{self, AccessTrackingView};
 use super::super::slow_evaluation::SlowTask;
-use super::super::{LeaderState, Replica, ReplicaContext, Waiter};
+use super::super::{LeaderState, ReceivedRequest, Replica, ReplicaContext};
 use super::lock_records::ParticipantLocks;
 use super::speculative_run::{CommandEffect, REPLIES_BYTES_MAX};
 use super::{
-    done, encode, group, hold_readers, idempotency_records, AnchorState, Answer, CommandNotes,
-    Participant, ParticipantId,
+    done, encode, group_prepare, hold_readers, idempotency_records, Answer, CommandNotes,
+    Participant, ParticipantId, TxnAnchorState,
 };
 use crate::bugs::{self, Bug};
-use crate::locks::Attempt;
 use crate::measure::activity::ServedCommands;
 use crate::meta::USER_END;
 use crate::metrics::{Refusal, Vote};
 use crate::payload::{self, WriteLimits, Writes};
 use crate::pending_writes::LayeredView;
+use crate::txn_records::Attempt;
 use bytes::Bytes;
 use rangekv_model::eval::{
-    give_up, Context, Evaluator, KeyLookupCounts, Txn, View, WatchTracker, BYTES_PER_STEP,
+    give_up, EvalContext, Evaluator, KeyLookupCounts, Txn, View, WatchTracker, BYTES_PER_STEP,
     SEED_STEP,
 };
 use rangekv_model::memory::briefly;
@@ -67,7 +67,7 @@ pub(in crate::replica) struct AttemptSteps {
     pub(super) writes: Arc<Writes>,
     /// The same writes by command, if its steps are speculative runs.
     pub(super) effects: Arc<[Arc<CommandEffect>]>,
-    /// [`Context::now_ms`] of its first command.
+    /// [`EvalContext::now_ms`] of its first command.
     pub(super) now_ms: Option<u64>,
 }
 
@@ -88,7 +88,7 @@ impl AttemptSteps {
 
 /// The steps of an attempt that is not prepared.
 #[derive(Debug, Default)]
-pub(super) struct Workspace {
+pub(super) struct TxnWorkspace {
     steps: AttemptSteps,
     /// Bytes of its writes.
     pub bytes: usize,
@@ -116,7 +116,7 @@ pub(in crate::replica) struct ParticipantTask {
     /// `None`: a step.
     prepare: Option<Prepare>,
     /// Of a group: the participants that each named lock key needs.
-    pub(super) needs: BTreeMap<Bytes, group::KeyDependencies>,
+    pub(super) needs: BTreeMap<Bytes, group_prepare::KeyDependencies>,
     /// The step is a speculative run.
     speculative_run: Option<SpeculativeRun>,
     /// Whether the disk has space, see [`Txn::with_disk_space`].
@@ -140,10 +140,10 @@ pub(in crate::replica) struct ParticipantOutcome {
     pub(super) notes: CommandNotes,
     pub(super) author: u64,
     pub(super) now_ms: u64,
-    pub(super) change: ParticipantChange,
+    pub(super) change: TxnStepEffect,
 }
 
-pub(super) enum ParticipantChange {
+pub(super) enum TxnStepEffect {
     /// The model refuses the transaction.
     Refused,
     /// The commands can't be part of a transaction, for this reason.
@@ -165,13 +165,13 @@ pub(super) enum ParticipantChange {
     Prepare(Box<ParticipantLocks>),
 }
 
-impl ParticipantChange {
+impl TxnStepEffect {
     /// The refusal of a transaction if one of these ascending lock keys lies outside the range. A range has no locks of other
     /// ranges' lock keys (locks-travel-with-data).
     pub(super) fn outside<'a>(
         mut lock_keys: impl DoubleEndedIterator<Item = &'a Bytes>,
-        context: &Context<'_>,
-    ) -> Option<ParticipantChange> {
+        context: &EvalContext<'_>,
+    ) -> Option<TxnStepEffect> {
         let is_outside = |lock_key: &&Bytes| {
             let is_below = context.end.is_empty() || &lock_key[..] < context.end;
             !is_below || &lock_key[..] < context.start || &lock_key[..] >= USER_END
@@ -182,7 +182,7 @@ impl ParticipantChange {
             .chain(lock_keys.next_back())
             .find(is_outside)?;
         let why = format!("the transaction uses {lock_key:?}, which lies outside its range");
-        Some(ParticipantChange::Impossible(why))
+        Some(TxnStepEffect::Impossible(why))
     }
 }
 
@@ -191,7 +191,7 @@ impl ParticipantTask {
     /// [steps](Txn::with_steps).
     pub fn run(
         &self,
-        context: &Context<'_>,
+        context: &EvalContext<'_>,
         view: &dyn View,
         model: &dyn Evaluator,
         watches: &dyn WatchTracker,
@@ -213,7 +213,7 @@ impl ParticipantTask {
             .with_steps(steps_max)
             .with_disk_space(self.has_disk_space)
             .with_subscriptions(self.subscriptions);
-        let mut outcome = ParticipantOutcome::of(ParticipantChange::Refused, now_ms);
+        let mut outcome = ParticipantOutcome::of(TxnStepEffect::Refused, now_ms);
         outcome.replies.reserve_exact(self.commands.len());
         let mut reply_bytes = 0;
         let mut needs = self.prepare.iter().flat_map(|it| &it.needs).copied();
@@ -224,7 +224,7 @@ impl ParticipantTask {
             reply_bytes += reply.len();
             if reply_bytes > REPLIES_BYTES_MAX && self.attempt.is_group() {
                 let why = format!("the replies to a group exceed {REPLIES_BYTES_MAX} bytes");
-                return ParticipantOutcome::of(ParticipantChange::Impossible(why), now_ms);
+                return ParticipantOutcome::of(TxnStepEffect::Impossible(why), now_ms);
             }
             outcome.add(reply, &txn);
             let noted = (needs.next().unwrap_or(0), txn.take_notes());
@@ -271,12 +271,12 @@ impl ParticipantTask {
 
     fn change(
         &self,
-        context: &Context<'_>,
+        context: &EvalContext<'_>,
         writes: Writes,
         outcome: &ParticipantOutcome,
         model: &dyn Evaluator,
         limits: WriteLimits,
-    ) -> ParticipantChange {
+    ) -> TxnStepEffect {
         let (touched, replies) = (&outcome.touched, &outcome.replies[..]);
         let mut lock_keys = touched.lock_keys.clone();
         for (lock_key, access) in self.prepare.iter().flat_map(|_| &*self.before.lock_keys) {
@@ -287,7 +287,7 @@ impl ParticipantTask {
             let anchor = prepare.anchor.clone();
             lock_keys.entry(anchor).or_insert(LockAccess::Read);
         }
-        if let Some(impossible) = ParticipantChange::outside(lock_keys.keys(), context) {
+        if let Some(impossible) = TxnStepEffect::outside(lock_keys.keys(), context) {
             return impossible;
         }
         let is_named = |(lock_key, access): (&Bytes, &LockAccess)| {
@@ -297,7 +297,7 @@ impl ParticipantTask {
         };
         if self.attempt.is_group() && !(touched.spans.is_empty() && lock_keys.iter().all(is_named))
         {
-            return ParticipantChange::Impossible(
+            return TxnStepEffect::Impossible(
                 "a command of a group uses a key in a way that it has not named".into(),
             );
         }
@@ -308,7 +308,7 @@ impl ParticipantTask {
             } else {
                 writes
             };
-            return ParticipantChange::Step {
+            return TxnStepEffect::Step {
                 writes,
                 is_all,
                 bytes,
@@ -319,11 +319,11 @@ impl ParticipantTask {
         if written > WRITTEN_BYTES_MAX {
             let mib = WRITTEN_BYTES_MAX >> 20;
             let why = format!("a transaction may write {mib} MiB in one range, this one wants to write {written} bytes");
-            return ParticipantChange::Impossible(why);
+            return TxnStepEffect::Impossible(why);
         }
         let closed = [&self.before.closed[..], &touched.spans].concat();
         let locks = self.lock((prepare, replies), &lock_keys, closed, &all, model, limits);
-        ParticipantChange::Prepare(Box::new(locks))
+        TxnStepEffect::Prepare(Box::new(locks))
     }
 }
 
@@ -348,7 +348,7 @@ impl Replica {
     pub(super) fn vote(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         attempt: Attempt,
         kind: Kind,
     ) {
@@ -402,7 +402,7 @@ impl Replica {
             return self.refuse(waiter, reason, error);
         }
         let needs = prepare.as_ref().map_or(&[][..], |it| &it.needs);
-        let needs = group::needs_by_lock_key(&*model, &commands.commands, needs);
+        let needs = group_prepare::needs_by_lock_key(&*model, &commands.commands, needs);
         let Some(waiter) = self.admit_group(ctx, waiter, attempt, needs.keys()) else {
             return;
         };
@@ -428,10 +428,10 @@ impl Replica {
     fn reserve_for_step(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         attempt: Attempt,
         step: &mut Step,
-    ) -> Option<Waiter> {
+    ) -> Option<ReceivedRequest> {
         let lead = self.lead.as_mut().expect("only a leader votes");
         let (who, place) = (LockRequester::Attempt(attempt), waiter.place);
         let now_ns = ctx.now.mono_ns;
@@ -468,7 +468,7 @@ impl Replica {
     fn evaluate_participant(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         model: &dyn Evaluator,
         mut task: ParticipantTask,
     ) {
@@ -504,7 +504,7 @@ impl Replica {
     pub(in crate::replica) fn take_outcome(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         task: ParticipantTask,
         mut outcome: ParticipantOutcome,
         latest_ms: u64,
@@ -535,7 +535,7 @@ impl Replica {
         }
         for vote in prepare.iter().flat_map(|it| self.vote_on_records(it)) {
             if !vote.is_empty() {
-                outcome.change = ParticipantChange::Refused;
+                outcome.change = TxnStepEffect::Refused;
             }
             outcome.replies.push(vote);
         }
@@ -546,7 +546,7 @@ impl Replica {
     fn take_change(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         (attempt, prepare): (Attempt, Option<Prepare>),
         outcome: ParticipantOutcome,
         latest_ms: u64,
@@ -558,17 +558,17 @@ impl Replica {
             waited_for: lead.table.waited_for(waiter.place),
         };
         match outcome.change {
-            ParticipantChange::Refused => {
+            TxnStepEffect::Refused => {
                 self.drop_steps(attempt);
                 ctx.metrics.votes.of(Vote::No).increment();
                 // The client is told, so it must be true.
                 self.answer(ctx, waiter, Answer::No(replies));
             }
-            ParticipantChange::Impossible(why) => {
+            TxnStepEffect::Impossible(why) => {
                 self.drop_steps(attempt);
                 self.refuse(waiter, Refusal::Invalid, RequestError::Invalid(why));
             }
-            ParticipantChange::Step {
+            TxnStepEffect::Step {
                 writes,
                 is_all,
                 bytes,
@@ -590,7 +590,7 @@ impl Replica {
                 // stands, they do.
                 self.answer_now(ctx, waiter, Answer::Yes(replies));
             }
-            ParticipantChange::SpeculativeRun {
+            TxnStepEffect::SpeculativeRun {
                 effects,
                 writes,
                 refused,
@@ -609,7 +609,7 @@ impl Replica {
                 let replies = replies.replies;
                 self.answer_now(ctx, waiter, Answer::Tried(Tried { replies, refused }));
             }
-            ParticipantChange::Prepare(locks) => {
+            TxnStepEffect::Prepare(locks) => {
                 self.clock_ms = self.clock_ms.max(latest_ms);
                 let prepare = prepare.expect("it was asked for");
                 let anchor = prepare.anchor;
@@ -632,7 +632,7 @@ impl Replica {
     fn prepare(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         id: ParticipantId,
         replies: Replies,
         locks: ParticipantLocks,
@@ -656,7 +656,7 @@ impl Replica {
         }
         lead.close(id.0, &locks.closed);
         let mut participant = Participant {
-            anchor: Some(AnchorState {
+            anchor: Some(TxnAnchorState {
                 is_committed: false,
                 remote_lock_keys: Vec::new(),
             }),
@@ -673,7 +673,7 @@ impl Replica {
         };
         let reply = encode(Answer::Yes(replies));
         match locks.records {
-            WriteForm::Whole(records) => {
+            WholeOrChunked::Whole(records) => {
                 lead.txns.participants.insert(id, participant);
                 self.pending_writes.add(records);
                 if bugs::active(Bug::YesBeforeApplied) {
@@ -681,7 +681,7 @@ impl Replica {
                 }
                 self.reply_with_batch(ctx, waiter, reply, true);
             }
-            WriteForm::InChunks(records) => {
+            WholeOrChunked::InChunks(records) => {
                 participant.is_busy = true;
                 lead.txns.participants.insert(id.clone(), participant);
                 self.write_in_chunks(waiter, reply, records, LargeWritePurpose::Prepare(id));
@@ -692,7 +692,7 @@ impl Replica {
     fn gone(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         attempt: Attempt,
         why: String,
     ) {
@@ -705,7 +705,7 @@ impl Replica {
     pub(in crate::replica) fn locked(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         attempt: Attempt,
         lock_key: Bytes,
     ) {
@@ -751,7 +751,7 @@ impl Replica {
     pub(super) fn release_steps(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        waiter: Waiter,
+        waiter: ReceivedRequest,
         attempt: Attempt,
     ) {
         let lead = self.lead.as_mut().expect("only a leader has steps");
@@ -819,7 +819,7 @@ impl LeaderState {
         touched: &AccessSet,
         now_ms: u64,
         ctx: &ReplicaContext<'_>,
-    ) -> &mut Workspace {
+    ) -> &mut TxnWorkspace {
         self.reserve(attempt, touched, ctx.now.mono_ns);
         let workspace = self.txns.workspace(attempt, ctx.now.mono_ns);
         workspace.is_evaluated = false;

@@ -7,7 +7,9 @@ use crate::engine::mem::MemEngine;
 use crate::engine::rocks::{self, OpenError};
 use crate::log::disk::FileDisk;
 use crate::log::segmented::{self, LogError};
+use crate::log::RecoveredLog;
 use crate::worker::{check_start, StartError};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// Why a store must not start over its files.
@@ -42,8 +44,11 @@ impl InspectionError {
 /// all of the log. Of the state it reads only the store's local records, which it returns.
 pub fn inspect(state: &Path, log: &Path) -> Result<MemEngine, InspectionError> {
     let records = rocks::read_local_records(state)?;
-    let disk = FileDisk::open_read_only(log).map_err(LogError::from);
-    let recovered = disk.and_then(|mut disk| segmented::read(&mut disk));
+    let recovered = match FileDisk::open_read_only(log) {
+        Ok(mut disk) => segmented::read(&mut disk),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(RecoveredLog::default()),
+        Err(error) => Err(error.into()),
+    };
     let recovered = recovered.map_err(|error| InspectionError::Log(log.into(), error))?;
     check_start(&records, &recovered)
         .map_err(|error| InspectionError::Mismatch(state.into(), log.into(), error))?;

@@ -247,7 +247,7 @@ fn a_store_that_has_kept_only_its_identity_is_refused() {
         std::fs::remove_dir_all(node.data_dir.join(lost)).unwrap();
         node.start();
         let status = node.take_process().wait(TIME_BUDGET).expect("it ends");
-        let refusals = node.output().matches("has lost its state/").count();
+        let refusals = node.output().matches("its files are damaged").count();
         assert!(!status.success() && refusals > earlier, "{}", node.output());
     }
 }

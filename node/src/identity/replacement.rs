@@ -97,6 +97,7 @@ pub async fn leave(
             address: &address,
             files: &*membership.files,
             me: &me,
+            own_address: &membership.addresses().grpc,
         };
         let why = match attempt.run().await {
             Ok(()) => return Ok(()),
@@ -129,6 +130,7 @@ struct RemovalAttempt<'a> {
     address: &'a str,
     files: &'a dyn DataDirFiles,
     me: &'a Identity,
+    own_address: &'a str,
 }
 
 impl RemovalAttempt<'_> {
@@ -157,6 +159,11 @@ impl RemovalAttempt<'_> {
 
     /// replaced-only-if-spared
     async fn check_spared(&self, status: &ClusterStatus) -> Result<(), RemovalError> {
+        let mut stores = status.present_stores();
+        if stores.any(|it| it.id == self.me.store && it.grpc_address != self.own_address) {
+            let why = "the store last ran at another address, so this directory may be a copy";
+            return Err(RemovalError::Final(why.into()));
+        }
         let store = self.me.name.clone();
         let detail: StoreDetail = self.ask(CtlCommand::StoreShow { store }).await?;
         if detail.drain.is_some() {

@@ -54,12 +54,14 @@ pub fn is_damage(error: &anyhow::Error) -> bool {
 }
 
 /// Fails if the log or the state is a symbolic link or a mount point. A successor's would lie on another disk.
+/// An empty directory may be a mount point whose disk comes late.
 pub fn check_movable(data_dir: &Path) -> io::Result<()> {
     let device = fs::metadata(data_dir)?.dev();
     for path in ["log", "state"].map(|name| data_dir.join(name)) {
         let found = unless_absent(fs::symlink_metadata(&path))?;
-        if found.is_some_and(|it| it.is_symlink() || it.dev() != device) {
-            let why = format!("{} is a link or a mount point", path.display());
+        let is_empty = fs::read_dir(&path).is_ok_and(|mut files| files.next().is_none());
+        if is_empty || found.is_some_and(|it| it.is_symlink() || it.dev() != device) {
+            let why = format!("{} is empty, a link or a mount point", path.display());
             return Err(io::Error::other(why));
         }
     }

@@ -58,6 +58,7 @@ pub struct FileDisk {
 impl FileDisk {
     /// Opens the directory, and removes the files that no start needs. Creates it if there is none.
     pub fn open(dir: &Path) -> io::Result<Self> {
+        fs::create_dir_all(dir).map_err(failed("cannot make", dir))?;
         let mut disk = FileDisk::open_read_only(dir)?;
         for item in fs::read_dir(dir).map_err(failed("cannot read", dir))? {
             let path = item?.path();
@@ -77,9 +78,8 @@ impl FileDisk {
         Ok(disk)
     }
 
-    /// Opens the directory only to read its segments and its mark. Creates it if there is none.
+    /// Opens the directory only to read its segments and its mark.
     pub(crate) fn open_read_only(dir: &Path) -> io::Result<Self> {
-        fs::create_dir_all(dir).map_err(failed("cannot make", dir))?;
         Ok(FileDisk {
             dir: dir.to_owned(),
             open: HashMap::new(),

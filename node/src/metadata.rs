@@ -146,13 +146,20 @@ impl MetadataCache {
     pub async fn run(node: Arc<Node>) {
         let (this, mut was_usable) = (&node.metadata, false);
         this.world.get_or_init(|| node.world.clone());
+        let mut within = PERIOD;
         loop {
             let began = node.world.uptime();
-            if let Err(error) = this.read(&node, PERIOD).await {
+            if let Err(error) = this
+                .read(&node, std::mem::replace(&mut within, PERIOD))
+                .await
+            {
                 tracing::debug!(%error, "range 1 does not tell the metadata");
                 if this.spread(&node, &[]).await.is_some() {
                     this.adopt_in_background(&node, MetadataSet::default(), true)
                         .await;
+                } else if this.known().is_confirmed {
+                    // Nobody has answered in time. This node may be starved, and must keep its lease all the same.
+                    within = 4 * PERIOD;
                 }
             } else if let Err(error) = ClusterAdmin::of(&node).end_own_fence().await {
                 tracing::warn!(%error, "this store stays fenced for a restore");

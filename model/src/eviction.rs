@@ -19,6 +19,6 @@ pub trait KeyAccessStatistics: Send + Sync {
 
 impl std::fmt::Debug for dyn KeyAccessStatistics + '_ {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("CacheState")
+        f.write_str("KeyAccessStatistics")
     }
 }

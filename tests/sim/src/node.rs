@@ -302,16 +302,12 @@ impl Node {
             closed: Box::new(move || closed_to_search.redis()),
         };
         let placement = Arc::new(NotifyingPlacementModel(Arc::default()));
+        let redis = ScopeGuardedRedis(closed.clone(), Some(eviction.clone()));
+        let load = BulkLoadModel(closed.clone());
         let evaluators = Evaluators::new([
             (EvaluatorId::PLACEMENT, placement.clone() as _),
-            (
-                EvaluatorId::REDIS,
-                Arc::new(ScopeGuardedRedis(closed.clone(), Some(eviction.clone()))) as _,
-            ),
-            (
-                EvaluatorId::LOAD,
-                Arc::new(BulkLoadModel(closed.clone())) as _,
-            ),
+            (EvaluatorId::REDIS, Arc::new(redis) as _),
+            (EvaluatorId::LOAD, Arc::new(load) as _),
             (EvaluatorId::DYNAMO, Arc::new(Items(state.clone())) as _),
             (EvaluatorId::SEARCH, Arc::new(search) as _),
             (FaultyCollector::ID, Arc::new(FaultyCollector) as _),

@@ -155,7 +155,7 @@ pub(crate) fn change(
 }
 
 /// `BLPOP key … timeout` and `BRPOP`: from the first list that exists.
-pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
+pub(crate) fn pop(call: &mut CommandCall, end: ListEnd) -> CommandResult {
     timeout_ms(call.args)?;
     let keys = 1..call.args.len() - 1;
     let Some((index, mut list)) = call.open_first(keys, ValueKind::List)? else {
@@ -169,32 +169,32 @@ pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult
 }
 
 /// `BLMOVE source destination end end timeout`.
-pub(crate) fn lmove(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn lmove(call: &mut CommandCall) -> CommandResult {
     let ends = list::ends(call.args)?;
     timeout_ms(call.args)?;
     list::move_element(call, ends)
 }
 
 /// `BRPOPLPUSH source destination timeout`.
-pub(crate) fn rpoplpush(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn rpoplpush(call: &mut CommandCall) -> CommandResult {
     timeout_ms(call.args)?;
     list::rpoplpush(call)
 }
 
 /// `BLMPOP timeout numkeys key … end [COUNT count]`.
-pub(crate) fn lmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn lmpop(call: &mut CommandCall) -> CommandResult {
     timeout_ms(call.args)?;
     list::pop_first(call, 1)
 }
 
 /// `BZMPOP timeout numkeys key … end [COUNT count]`.
-pub(crate) fn zmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn zmpop(call: &mut CommandCall) -> CommandResult {
     timeout_ms(call.args)?;
     zset_pop::pop_first(call, 1)
 }
 
 /// `BZPOPMIN key … timeout` and `BZPOPMAX`: from the first sorted set that exists.
-pub(crate) fn zpop(call: &mut CommandCall<'_, '_>, highest: bool) -> CommandResult {
+pub(crate) fn zpop(call: &mut CommandCall, highest: bool) -> CommandResult {
     timeout_ms(call.args)?;
     let keys = 1..call.args.len() - 1;
     let Some((index, set)) = call.open_first(keys, ValueKind::SortedSet)? else {
@@ -211,7 +211,7 @@ pub(crate) fn zpop(call: &mut CommandCall<'_, '_>, highest: bool) -> CommandResu
 
 /// `\0AWAIT name waited-ms record-key …`: 1 if one of the keys has the type that the [name](wait_name) asks for, and more
 /// than earlier clients will take. Otherwise the leader answers later, see [`KeyWaitRequest::Wait`]. Without keys, it ends the wait of this name.
-pub(crate) fn wait(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn wait(call: &mut CommandCall) -> CommandResult {
     let [_, name, _, keys @ ..] = call.args else {
         return Err(CommandError::Syntax);
     };
@@ -241,7 +241,7 @@ pub(crate) fn wait(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// Lets the leader answer later. The first arguments are the wait's name, and for how long its client has waited before.
 pub(super) fn park(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     line: WaitersToWake,
     found: Vec<(Bytes, u64)>,
 ) -> CommandResult {

@@ -126,7 +126,7 @@ pub fn evicted_keys(reply: &[u8]) -> Option<u64> {
 }
 
 /// `\0EVICT volatile|allkeys record-key …`: answers their [number](evicted_keys). The elements of the keys become garbage.
-pub(crate) fn evict(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evict(call: &mut CommandCall) -> CommandResult {
     let (is_volatile, mut evicted) = (call.args[1] == "volatile", 0_u64);
     for key in &call.args[2..] {
         let record = call.contains(key).then(|| call.txn.get(key));

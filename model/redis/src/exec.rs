@@ -205,7 +205,7 @@ fn only_key(command: &[u8]) -> Option<(Database, &[u8])> {
 }
 
 /// `WATCH key …`: the stamp of this evaluation, for the router.
-pub(crate) fn watch(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn watch(call: &mut CommandCall) -> CommandResult {
     let mut stamp = None;
     for index in 1..call.args.len() {
         let key = call.key(index);
@@ -217,7 +217,7 @@ pub(crate) fn watch(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Evaluates a transaction.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let outcome = execute(call);
     if outcome.is_err() {
         call.txn.refuse();
@@ -226,7 +226,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `\0LOOK`: the stamp, and the reply of [`evaluate`].
-pub(crate) fn optimistic_read(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn optimistic_read(call: &mut CommandCall) -> CommandResult {
     let (lock_keys, _) = parts(call.args).ok_or(MALFORMED)?;
     let mut stamp = None;
     for pair in lock_keys.chunks_exact(2).filter(|pair| pair[1].is_empty()) {
@@ -244,7 +244,7 @@ pub(crate) fn optimistic_read(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `\0ABSENT key …`: 1 if none of the keys exists. Otherwise the transaction is refused.
-pub(crate) fn absent(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn absent(call: &mut CommandCall) -> CommandResult {
     for index in 1..call.args.len() {
         let key = call.key(index);
         if call.read(&key).is_some() {
@@ -255,7 +255,7 @@ pub(crate) fn absent(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(1))
 }
 
-fn execute(call: &mut CommandCall<'_, '_>) -> CommandResult {
+fn execute(call: &mut CommandCall) -> CommandResult {
     let (watched, commands) = parts(call.args).ok_or(MALFORMED)?;
     if commands.len() > COMMANDS_MAX {
         return Err(CommandError::Of("ERR too many commands in a transaction"));
@@ -327,7 +327,7 @@ fn execute(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Whether there is an expired record at a key.
-fn has_expired(call: &CommandCall<'_, '_>, key: &[u8]) -> bool {
+fn has_expired(call: &CommandCall, key: &[u8]) -> bool {
     let record = call.txn.get(key);
     record.is_some_and(|record| ValueRecord::parse(record).is_expired(call.context.now_ms))
 }

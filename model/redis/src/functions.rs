@@ -93,7 +93,7 @@ fn write(libraries: &[FunctionLibrary]) -> Bytes {
 }
 
 /// The record of all libraries; empty if there are none.
-fn stored(call: &mut CommandCall<'_, '_>) -> CommandResult {
+fn stored(call: &mut CommandCall) -> CommandResult {
     if !call.contains(keys::FUNCTIONS) {
         return Err(CommandError::OutsideRange);
     }
@@ -101,12 +101,12 @@ fn stored(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Evaluates `\0LIBRARIES`.
-pub(crate) fn record(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn record(call: &mut CommandCall) -> CommandResult {
     Ok(reply::bulk(&stored(call)?))
 }
 
 /// Evaluates `\0FUNCTION`.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let (key, before) = (keys::FUNCTIONS, stored(call)?);
     let mut libraries = FunctionLibraries {
         all: read(&before).ok_or(CommandError::Of(

@@ -117,7 +117,7 @@ pub fn has_command(name: &[u8]) -> bool {
 fn evaluate(
     (context, txn): (&EvalContext<'_>, &mut Txn<'_>),
     (db, args): (Database, &[Bytes]),
-    handler: impl FnOnce(&mut CommandCall<'_, '_>) -> CommandResult,
+    handler: impl FnOnce(&mut CommandCall) -> CommandResult,
 ) -> Result<(), String> {
     let db = Database {
         layout: DatabaseLayout::WIDEST,

@@ -238,7 +238,7 @@ fn run(
     CommandRunResult::Done(outcome.unwrap_or_else(|error| error.to_reply()))
 }
 
-fn dispatch(call: &mut CommandCall<'_, '_>) -> CommandResult {
+fn dispatch(call: &mut CommandCall) -> CommandResult {
     let name = &call.args[0];
     if let Some(internal) = InternalCommand::parse(name) {
         return internal.evaluate(call);

@@ -45,11 +45,7 @@ impl Random {
 pub(crate) type RandomMember = (Bytes, Bytes);
 
 /// One element of a collection, which must not be empty.
-pub(crate) fn one(
-    call: &CommandCall<'_, '_>,
-    of: &Collection,
-    random: &mut Random,
-) -> RandomMember {
+pub(crate) fn one(call: &CommandCall, of: &Collection, random: &mut Random) -> RandomMember {
     if let Some(elements) = of.packed() {
         let chosen = elements.elements().nth(random.below(of.len()));
         let chosen = chosen.expect("a collection has as many elements as it says");
@@ -81,7 +77,7 @@ fn is_small(of: &Collection) -> bool {
 
 /// `count` different elements, or all if there are no more.
 pub(crate) fn distinct(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     of: &Collection,
     count: usize,
     random: &mut Random,
@@ -113,7 +109,7 @@ pub(crate) fn distinct(
 
 /// `count` elements, each chosen independently.
 fn repeated(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     of: &Collection,
     count: usize,
     random: &mut Random,
@@ -146,7 +142,7 @@ fn repeated(
 
 /// `count` different elements, or, if `count` is negative, so many independent choices.
 pub(crate) fn choose(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     of: &Collection,
     count: i64,
     random: &mut Random,

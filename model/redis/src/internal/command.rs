@@ -44,7 +44,7 @@ struct InternalCommandSpec {
     arity: RangeInclusive<usize>,
     keys: KeyArgPositions,
     grows: DataGrowth,
-    evaluate: fn(&mut CommandCall<'_, '_>) -> CommandResult,
+    evaluate: fn(&mut CommandCall) -> CommandResult,
 }
 
 macro_rules! commands {
@@ -211,7 +211,7 @@ impl InternalCommand {
         }
     }
 
-    pub(crate) fn evaluate(self, call: &mut CommandCall<'_, '_>) -> CommandResult {
+    pub(crate) fn evaluate(self, call: &mut CommandCall) -> CommandResult {
         let row = self.row();
         if !row.arity.contains(&call.args.len()) {
             let name = String::from_utf8_lossy(&self.name()[1..]);

@@ -135,7 +135,7 @@ pub fn known<'a>(chunks: impl ExactSizeIterator<Item = (&'a u32, &'a Bytes)>) ->
     known.into()
 }
 
-pub(super) fn seal(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn seal(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let is_sealed = call.txn.is_unchanged(&key, &call.args[2]);
     Ok(vec![TAG, if is_sealed { SEALED } else { CHANGED }].into())
@@ -161,7 +161,7 @@ fn push_chunk(answer: &mut Vec<u8>, number: u32, chunk: &[u8]) {
 
 /// The string at `key`, or the reply if it is not large.
 fn large_string<'k>(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: &'k Bytes,
 ) -> Result<Result<StoredString<'k>, Bytes>, CommandError> {
     let Some(value) = call.read(key) else {
@@ -180,7 +180,7 @@ fn large_string<'k>(
     })
 }
 
-pub(super) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn get(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     // It stands for a client's `GET`.
     if call.is_subscribed(crate::events::EventClasses::MISS) {
@@ -197,7 +197,7 @@ pub(super) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(answer.into())
 }
 
-pub(super) fn page(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn page(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let from = number(&call.args[2])?;
     let Ok(Some(text)) = call.read_string(&key) else {
@@ -224,7 +224,7 @@ pub(super) fn page(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(page.into())
 }
 
-pub(super) fn mend(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn mend(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let text = match large_string(call, &key)? {
         Ok(text) => text,

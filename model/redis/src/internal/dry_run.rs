@@ -25,7 +25,7 @@ pub(super) fn may_grow(args: &[Bytes]) -> bool {
     command(args).is_some_and(crate::may_grow)
 }
 
-pub(super) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let args = command(call.args).ok_or(CommandError::Syntax)?;
     let mut txn = call.txn.nested();
     let mut inner = CommandCall::new(call.context, call.protocol, call.db, args, &mut txn);

@@ -26,7 +26,7 @@ pub(crate) fn is_of_all(args: &[Bytes]) -> bool {
         .is_some_and(|option| option.eq_ignore_ascii_case(b"ALL"))
 }
 
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let all = match call.args.get(3) {
         None => false,
         Some(_) if is_of_all(call.args) => true,
@@ -46,12 +46,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Removes key by key. Returns where to continue (empty = finished), and how many keys were removed.
-fn delete(
-    call: &mut CommandCall<'_, '_>,
-    limit: usize,
-    mut cursor: Bytes,
-    end: &Bytes,
-) -> (Bytes, usize) {
+fn delete(call: &mut CommandCall, limit: usize, mut cursor: Bytes, end: &Bytes) -> (Bytes, usize) {
     let mut doomed = Vec::new();
     let mut visited = 0;
     let next = loop {
@@ -91,7 +86,7 @@ fn delete(
 
 /// Removes everything at once. Returns where to continue (empty = finished), and how many records were seen. `None` if
 /// little lies ahead, or if spans can't be cleared here and now.
-fn clear(call: &mut CommandCall<'_, '_>, cursor: &Bytes, end: &Bytes) -> Option<(Bytes, usize)> {
+fn clear(call: &mut CommandCall, cursor: &Bytes, end: &Bytes) -> Option<(Bytes, usize)> {
     let least = call.txn.clears_from()?;
     let (mut first, mut seen) = (None, 0);
     if cursor < end {

@@ -218,7 +218,7 @@ pub(crate) fn has_garbage(view: &dyn View, owner: &[u8]) -> bool {
 }
 
 /// `\0SWEEP start limit [metadata record …]`.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let (limit, owners) = (paging::limit(call)?, &call.args[3..]);
     let (start, end) = paging::bounds(call, true, &call.args[1]);
     let is_inside = |own: &Bytes| keys::is_metadata(own) && call.contains(own);

@@ -17,7 +17,7 @@ pub fn mark(record_key: &[u8]) -> Bytes {
 }
 
 /// `\0MIGRATED key`.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     if call.contains(&key) {
         call.txn.delete(mark(&key));

@@ -54,7 +54,7 @@ pub fn pattern(typed: &Bytes) -> Bytes {
     }
 }
 
-pub(super) fn page_of_keys(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn page_of_keys(call: &mut CommandCall) -> CommandResult {
     let [_, start, _, pattern, kind] = call.args else {
         return Err(CommandError::Syntax);
     };
@@ -79,7 +79,7 @@ pub(super) fn page_of_keys(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply.finish())
 }
 
-pub(super) fn count(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn count(call: &mut CommandCall) -> CommandResult {
     let (next, _, databases) = count_page(call, false, call.context.now_ms)?;
     let keys = databases[usize::from(call.db.number)].keys;
     Ok(page_of_number(&next, keys as usize))
@@ -88,7 +88,7 @@ pub(super) fn count(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// Counts the keys of one database or of all: by the store's statistics as far as they go, and then by a scan. The statistics leave out
 /// the keys that have expired by `now_ms`. Returns where to continue, the number of reads, and the counts.
 fn count_page(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     all: bool,
     now_ms: u64,
 ) -> Result<(Bytes, usize, Vec<RecordCounts>), CommandError> {
@@ -148,7 +148,7 @@ fn count_page(
 }
 
 /// As in Redis, a key that has expired may count until it is removed.
-pub(super) fn metrics(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn metrics(call: &mut CommandCall) -> CommandResult {
     let (next, visited, databases) = count_page(call, true, 0)?;
     let databases = Vec::from_iter((0..).zip(databases).filter(|it| it.1.keys > 0));
     let mut reply =
@@ -167,7 +167,7 @@ pub(super) fn metrics(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// Looks for a key from a given place on, or from one that the seed chooses. The seed picks a slot of the
 /// range. In the first slot at or after it that has keys, it then picks a point between the first key and the
 /// last. Keys after a gap are therefore more likely than others, as are keys after an empty bucket in Redis.
-pub(super) fn random(call: &mut CommandCall<'_, '_>) -> Bytes {
+pub(super) fn random(call: &mut CommandCall) -> Bytes {
     let start = &call.args[1];
     let found = if start.is_empty() {
         let (low, end) = bounds(call, false, b"");
@@ -191,7 +191,7 @@ pub(super) fn random(call: &mut CommandCall<'_, '_>) -> Bytes {
 }
 
 /// The record key of the first key at or after `from`.
-fn first_key(call: &CommandCall<'_, '_>, from: &[u8]) -> Option<Bytes> {
+fn first_key(call: &CommandCall, from: &[u8]) -> Option<Bytes> {
     let mut found = None;
     scan_page(call, from, RANDOM_VISITS_MAX, &mut |_, user_key, _| {
         found = Some(keys::record_key(call.db, &user_key));
@@ -202,7 +202,7 @@ fn first_key(call: &CommandCall<'_, '_>, from: &[u8]) -> Option<Bytes> {
 
 /// A key between `first` and the last record of its slot and database. The seed chooses the 8 bytes
 /// from where these two begin to differ.
-fn point_in_slot(call: &CommandCall<'_, '_>, first: &Bytes) -> Bytes {
+fn point_in_slot(call: &CommandCall, first: &Bytes) -> Bytes {
     let Some((slot, db)) = keys::slot_and_database(first) else {
         return first.clone();
     };
@@ -230,7 +230,7 @@ type KeyVisitor<'a> = &'a mut dyn FnMut(u8, Cow<'_, [u8]>, &ValueRecord<&[u8]>) 
 
 /// Visits the unexpired keys of the command's database from `from` on, as [`visit`] does. Returns
 /// where to continue; empty = finished.
-fn scan_page(call: &CommandCall<'_, '_>, from: &[u8], limit: usize, each: KeyVisitor<'_>) -> Bytes {
+fn scan_page(call: &CommandCall, from: &[u8], limit: usize, each: KeyVisitor<'_>) -> Bytes {
     visit(call, bounds(call, false, from), limit, each).0
 }
 
@@ -238,7 +238,7 @@ fn scan_page(call: &CommandCall<'_, '_>, from: &[u8], limit: usize, each: KeyVis
 /// records were looked at. It jumps over elements of collections; each jump
 /// counts as one record. Returns where to continue (empty = finished), and how many records were looked at.
 fn visit(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     (mut cursor, end): (Bytes, Bytes),
     limit: usize,
     each: KeyVisitor<'_>,
@@ -282,7 +282,7 @@ fn visit(
 }
 
 /// `[start, end)`: the part of the range that lies in the span of the command's database, or of `all`, and is not before `from`.
-pub(super) fn bounds(call: &CommandCall<'_, '_>, all: bool, from: &[u8]) -> (Bytes, Bytes) {
+pub(super) fn bounds(call: &CommandCall, all: bool, from: &[u8]) -> (Bytes, Bytes) {
     let Range { start: first, end } = if all {
         keys::all_databases()
     } else {
@@ -298,7 +298,7 @@ pub(super) fn bounds(call: &CommandCall<'_, '_>, all: bool, from: &[u8]) -> (Byt
 }
 
 /// The most records that the command may look at.
-pub(crate) fn limit(call: &CommandCall<'_, '_>) -> Result<usize, CommandError> {
+pub(crate) fn limit(call: &CommandCall) -> Result<usize, CommandError> {
     let limit = number::integer(&call.args[2])?;
     Ok(usize::try_from(limit).unwrap_or(0).max(1))
 }

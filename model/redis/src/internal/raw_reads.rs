@@ -118,7 +118,7 @@ pub(crate) fn evaluate_in(
 }
 
 /// Evaluates `\0RECORDS`.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let spec = spec::lookup(&call.args[1]).ok_or(CommandError::Syntax)?;
     let (sorts, of_sorted_sets) = (spec.is_sort(), spec.group == CommandGroup::SortedSet);
     let mut found: BTreeMap<Bytes, Bytes> = BTreeMap::new();
@@ -166,7 +166,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Evaluates `\0NAMED`.
-pub(crate) fn evaluate_named(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate_named(call: &mut CommandCall) -> CommandResult {
     let mut fields: BTreeMap<&Bytes, Vec<&[u8]>> = BTreeMap::new();
     for pair in call.args[1..].chunks(2) {
         let field = pair.get(1).and_then(|field| field.strip_prefix(b"+"));
@@ -205,7 +205,7 @@ pub(crate) fn evaluate_named(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// The record at a key. A string in chunks is put together into one record.
 fn metadata_record(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     key: &Bytes,
     value: &ValueRecord<Bytes>,
 ) -> Result<Bytes, CommandError> {

@@ -132,7 +132,7 @@ fn pack(view: &dyn View, key: &Bytes, record: Bytes) -> Result<Bytes, CommandErr
 }
 
 /// `\0TAKE key`.
-pub(crate) fn take(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn take(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let record = call.read(&key).and_then(|_| call.txn.get(&key));
     match record {
@@ -142,7 +142,7 @@ pub(crate) fn take(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `\0PUT key value`.
-pub(crate) fn put(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn put(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     if !call.contains(&key) {
         return Err(CommandError::OutsideRange);
@@ -157,7 +157,7 @@ pub(crate) fn put(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Stores the value, and emits the event that the plan of the command in the last argument names.
-fn arrive(call: &mut CommandCall<'_, '_>, key: &Bytes) -> CommandResult {
+fn arrive(call: &mut CommandCall, key: &Bytes) -> CommandResult {
     let plan = spec::lookup(&call.args[3]).map(|spec| spec.plan);
     let before = call.kind_before_overwrite(key);
     if let Some(CrossRangePlan::Transfer(transfer)) = plan {
@@ -181,7 +181,7 @@ fn arrive(call: &mut CommandCall<'_, '_>, key: &Bytes) -> CommandResult {
 }
 
 /// `\0DIGEST key`. It leaves out the version and skip marks, so a value keeps its digest when it is stored again.
-pub(crate) fn digest(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn digest(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let Some(value) = call.inspect(&key) else {
         return Ok(reply::bulk(b""));
@@ -212,7 +212,7 @@ pub(crate) fn digest(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `\0PUTIF key value digest`. It has the events of `RESTORE`.
-pub(crate) fn put_if(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn put_if(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     if !call.contains(&key) || digest(call)? != reply::bulk(&call.args[3]) {
         return Ok(reply::int(0));
@@ -226,7 +226,7 @@ pub(crate) fn put_if(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `\0MOVED key [MOVE]`.
-pub(crate) fn moved(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn moved(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let is_there = call.read(&key).is_some();
     if is_there {
@@ -241,7 +241,7 @@ pub(crate) fn moved(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Sets a key of this range to the value in the second argument.
-fn unpack(call: &mut CommandCall<'_, '_>, key: Bytes) -> Result<(), CommandError> {
+fn unpack(call: &mut CommandCall, key: Bytes) -> Result<(), CommandError> {
     let mut serialized = call.args[2].clone();
     let record = next(&mut serialized).ok_or(DAMAGED)?;
     let value = ValueRecord::parse(record);
@@ -262,7 +262,7 @@ fn unpack(call: &mut CommandCall<'_, '_>, key: Bytes) -> Result<(), CommandError
 }
 
 /// `\0MAKE n command`.
-pub(crate) fn make(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn make(call: &mut CommandCall) -> CommandResult {
     let [_, at, args @ ..] = call.args else {
         return Err(CommandError::Syntax);
     };

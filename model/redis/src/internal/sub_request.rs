@@ -42,7 +42,7 @@ pub(super) fn may_grow(args: &[Bytes]) -> bool {
     split(args).is_some_and(|(_, command)| crate::may_grow(command))
 }
 
-pub(super) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let (read, command) = split(call.args).ok_or(CommandError::Syntax)?;
     // Only the command's own reads count as lookups.
     call.writes = true;

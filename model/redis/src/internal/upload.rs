@@ -128,7 +128,7 @@ fn two_numbers(bytes: &[u8]) -> Option<(u64, u64)> {
 }
 
 /// Number of bytes of an upload that are stored.
-fn uploaded(call: &CommandCall<'_, '_>, key: &[u8], version: u64) -> Result<u64, CommandError> {
+fn uploaded(call: &CommandCall, key: &[u8], version: u64) -> Result<u64, CommandError> {
     let mark = call.txn.get(&mark_key(key, version));
     let mark = mark.and_then(|mark| two_numbers(&mark));
     mark.map(|(length, _)| length).ok_or(GIVEN_UP)
@@ -146,7 +146,7 @@ pub(crate) fn kept_until_ms(key: &[u8], record: &[u8], full: DatabaseSet) -> Opt
 }
 
 /// `\0UPLOAD key version offset bytes`.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let [_, _, version, offset, bytes] = call.args else {
         return Err(CommandError::Syntax);
     };
@@ -184,7 +184,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `\0WITH positions name`.
-pub(crate) fn evaluate_with(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate_with(call: &mut CommandCall) -> CommandResult {
     let (positions, name) = parse_name(&call.args[0]).ok_or(CommandError::Syntax)?;
     let typed = name.to_ascii_lowercase();
     let typed = std::str::from_utf8(&typed).unwrap_or_default();

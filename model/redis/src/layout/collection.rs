@@ -287,7 +287,7 @@ impl Collection {
     }
 
     /// Says that the evaluation will visit so many elements, see [`Txn::foresee`](rangekv_model::eval::Txn::foresee).
-    pub fn foresee(&self, call: &CommandCall<'_, '_>, elements: usize) {
+    pub fn foresee(&self, call: &CommandCall, elements: usize) {
         if self.packed.is_none() {
             call.txn.foresee(elements);
         }
@@ -304,12 +304,7 @@ impl Collection {
     }
 
     /// Sets a member or field; returns whether it is new. Updates the size, but does not write the key's metadata record.
-    pub fn put_member(
-        &mut self,
-        call: &mut CommandCall<'_, '_>,
-        member: &[u8],
-        value: &[u8],
-    ) -> bool {
+    pub fn put_member(&mut self, call: &mut CommandCall, member: &[u8], value: &[u8]) -> bool {
         if let Some(new) = self.put_packed(call, member, value) {
             return new;
         }
@@ -326,7 +321,7 @@ impl Collection {
     /// or becomes spread now because there was no room: then the caller has to write a record for the element.
     pub fn put_packed(
         &mut self,
-        call: &mut CommandCall<'_, '_>,
+        call: &mut CommandCall,
         member: &[u8],
         value: &[u8],
     ) -> Option<bool> {
@@ -355,7 +350,7 @@ impl Collection {
 
     /// Packs a spread collection if that is allowed and the elements fit. This writes nothing: the
     /// old records become garbage when the collection is saved.
-    pub fn pack(&mut self, call: &CommandCall<'_, '_>) {
+    pub fn pack(&mut self, call: &CommandCall) {
         if self.packed.is_some()
             || !self.meta.kind.may_be_packed()
             || self.meta.next_expiry_ms.is_some()
@@ -385,7 +380,7 @@ impl Collection {
     }
 
     /// Gives each element a record of its own, even if there is room in the key's metadata record.
-    pub fn use_records(&mut self, call: &mut CommandCall<'_, '_>) {
+    pub fn use_records(&mut self, call: &mut CommandCall) {
         if self.packed.is_some() {
             self.spread(call);
             // It may be packed again when nothing speaks against it.
@@ -394,7 +389,7 @@ impl Collection {
     }
 
     /// Writes packed elements as records of their own.
-    fn spread(&mut self, call: &mut CommandCall<'_, '_>) {
+    fn spread(&mut self, call: &mut CommandCall) {
         let Some(elements) = self.packed.take() else {
             return;
         };
@@ -416,7 +411,7 @@ impl Collection {
     }
 
     /// Removes a member or field; returns whether it existed.
-    pub fn remove_member(&mut self, call: &mut CommandCall<'_, '_>, member: &[u8]) -> bool {
+    pub fn remove_member(&mut self, call: &mut CommandCall, member: &[u8]) -> bool {
         if let Some(elements) = &mut self.packed {
             let found = elements.remove(member);
             self.meta.size -= u64::from(found);
@@ -472,7 +467,7 @@ impl Collection {
     }
 
     /// Writes all its records again under another key, with a version that is new there.
-    pub fn copy_to(mut self, call: &mut CommandCall<'_, '_>, key: &Bytes) {
+    pub fn copy_to(mut self, call: &mut CommandCall, key: &Bytes) {
         self.pack(call);
         if self.packed.is_some() {
             self.key = key.clone();

@@ -154,12 +154,7 @@ pub(crate) fn range(
 }
 
 /// Adds an element at an end.
-pub(crate) fn push(
-    call: &mut CommandCall<'_, '_>,
-    list: &mut Collection,
-    end: ListEnd,
-    value: Bytes,
-) {
+pub(crate) fn push(call: &mut CommandCall, list: &mut Collection, end: ListEnd, value: Bytes) {
     let position = match end {
         ListEnd::Left => {
             list.meta.first -= 1;
@@ -176,7 +171,7 @@ pub(crate) fn push(
 
 /// Removes up to `count` elements from an end, the outermost first.
 pub(crate) fn pop(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     list: &mut Collection,
     end: ListEnd,
     count: usize,
@@ -199,7 +194,7 @@ pub(crate) fn pop(
 
 /// Removes elements by their positions.
 pub(crate) fn remove<'p>(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     list: &mut Collection,
     positions: impl Iterator<Item = &'p [u8]>,
 ) {
@@ -239,7 +234,7 @@ pub(crate) fn remove<'p>(
 }
 
 /// Keeps the elements from index `start` to `stop`, both inclusive and within the list.
-pub(crate) fn trim(call: &mut CommandCall<'_, '_>, list: &mut Collection, start: u64, stop: u64) {
+pub(crate) fn trim(call: &mut CommandCall, list: &mut Collection, start: u64, stop: u64) {
     /// If more elements than this are removed, they are left behind as garbage.
     const DELETED_MAX: u64 = 64;
     let removed = list.meta.size - (stop - start + 1);
@@ -267,18 +262,13 @@ pub(crate) fn trim(call: &mut CommandCall<'_, '_>, list: &mut Collection, start:
 }
 
 /// Replaces an element.
-pub(crate) fn set(
-    call: &mut CommandCall<'_, '_>,
-    list: &Collection,
-    position: &[u8],
-    value: Bytes,
-) {
+pub(crate) fn set(call: &mut CommandCall, list: &Collection, position: &[u8], value: Bytes) {
     call.txn.put(key(list, position), value);
 }
 
 /// Adds an element between two neighbours.
 pub(crate) fn insert(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     list: &mut Collection,
     (left, right): (&[u8], &[u8]),
     pivot: ListEnd,
@@ -303,7 +293,7 @@ pub(crate) fn insert(
 
 /// Gives the elements that share a whole number with `left` new fractions of one chunk, evenly
 /// spread. Returns the new position of `left`.
-fn spread(call: &mut CommandCall<'_, '_>, list: &Collection, left: &[u8]) -> Vec<u8> {
+fn spread(call: &mut CommandCall, list: &Collection, left: &[u8]) -> Vec<u8> {
     let base = &left[..WHOLE];
     let mut crowded: Vec<PositionedElement> = Vec::new();
     let from = Some(key(list, base));

@@ -155,7 +155,7 @@ impl<'k> StoredString<'k> {
     }
 
     /// The string as a bulk string.
-    pub fn reply(&self, call: &CommandCall<'_, '_>) -> Bytes {
+    pub fn reply(&self, call: &CommandCall) -> Bytes {
         match self.whole() {
             Some(bytes) => reply::bulk(bytes),
             None => self.reply_part(call, 0, self.len()),
@@ -163,7 +163,7 @@ impl<'k> StoredString<'k> {
     }
 
     /// The bytes of `[from, to)`, which must lie within the string, as a bulk string.
-    pub fn reply_part(&self, call: &CommandCall<'_, '_>, from: u64, to: u64) -> Bytes {
+    pub fn reply_part(&self, call: &CommandCall, from: u64, to: u64) -> Bytes {
         let length = (to - from) as usize;
         let mut reply = ReplyWriter::with_capacity(call.protocol, length + 32);
         reply.bulk_of(length, |out| self.append_to(&*call.txn, from, to, out));
@@ -174,7 +174,7 @@ impl<'k> StoredString<'k> {
     pub fn add_to<'r>(
         &self,
         reply: &'r mut ReplyWriter,
-        call: &CommandCall<'_, '_>,
+        call: &CommandCall,
     ) -> &'r mut ReplyWriter {
         let length = self.len();
         reply.bulk_of(length as usize, |out| {
@@ -238,7 +238,7 @@ impl<'k> StoredString<'k> {
     }
 
     /// Writes the same string, with its expiry, under another record key.
-    pub fn copy_to(&self, call: &mut CommandCall<'_, '_>, to: Bytes) -> Result<(), CommandError> {
+    pub fn copy_to(&self, call: &mut CommandCall, to: Bytes) -> Result<(), CommandError> {
         let Some(from) = self.large else {
             call.put(to, self.value.with_expiry(self.value.expires_at_ms));
             return Ok(());
@@ -364,7 +364,7 @@ impl StringEdit {
     }
 
     /// Writes the changes. For `OBJECT ENCODING`, the string counts as edited.
-    pub fn save(mut self, call: &mut CommandCall<'_, '_>) -> Result<(), CommandError> {
+    pub fn save(mut self, call: &mut CommandCall) -> Result<(), CommandError> {
         self.chunks.retain(|_, chunk| chunk.changed);
         let before = match &self.source {
             StringSource::Whole(bytes) if !self.is_cut(bytes, CHUNK_BYTES) => {
@@ -411,7 +411,7 @@ impl StringEdit {
 
     fn save_chunks(
         self,
-        call: &mut CommandCall<'_, '_>,
+        call: &mut CommandCall,
         before: Option<LargeStringMeta>,
     ) -> Result<(), CommandError> {
         let length = self.length;
@@ -444,7 +444,7 @@ impl StringEdit {
     /// Writes the edited chunks. With `removes`, it deletes chunks that have become zeros, because they may exist.
     fn write_chunks(
         self,
-        call: &mut CommandCall<'_, '_>,
+        call: &mut CommandCall,
         large: LargeStringMeta,
         removes: bool,
     ) -> Result<(), CommandError> {
@@ -470,7 +470,7 @@ impl StringEdit {
     ///
     /// If it replaces another string in chunks, it removes as many old chunks as it writes new ones. So a
     /// large value that is set again and again leaves nothing to garbage collection.
-    fn begin(&self, call: &mut CommandCall<'_, '_>) -> LargeStringMeta {
+    fn begin(&self, call: &mut CommandCall) -> LargeStringMeta {
         let (version, length) = (call.fresh_version(), self.length);
         let record = call.contains(&self.key).then(|| call.txn.get(&self.key));
         let replaced = record
@@ -494,7 +494,7 @@ impl StringEdit {
 
 /// Appends bytes to the first `large.length` ones of a version that no key has.
 pub(crate) fn add_chunks(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: &Bytes,
     large: LargeStringMeta,
     bytes: &[u8],
@@ -509,7 +509,7 @@ pub(crate) fn add_chunks(
 /// Sets a key to a string whose chunks already exist, under a version that no key has. A short string becomes one
 /// record.
 pub(crate) fn put_chunks(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: Bytes,
     expires_at_ms: Option<u64>,
     large: LargeStringMeta,

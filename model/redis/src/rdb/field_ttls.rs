@@ -45,7 +45,7 @@ pub(crate) fn write(out: &mut RdbWriter, field: &HashField, earliest_ms: u64) {
 }
 
 /// Reads the fields after Redis's type byte `kind`, 22 to 25.
-pub(super) fn read(kind: u8, reader: &mut RdbReader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
+pub(super) fn read(kind: u8, reader: &mut RdbReader, emit: ContentSink<'_>) -> RdbResult<()> {
     let earliest_ms = if kind >= KIND { reader.time()? } else { 1 };
     if matches!(kind, 23 | 25) {
         return RdbValue::Hash(of_listpack(&reader.listpack()?)?).emit_unless_empty(emit);
@@ -59,7 +59,7 @@ pub(super) fn read(kind: u8, reader: &mut RdbReader<'_>, emit: ContentSink<'_>) 
 }
 
 /// Reads the fields after [`KIND_VALKEY`].
-pub(super) fn read_valkey(reader: &mut RdbReader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
+pub(super) fn read_valkey(reader: &mut RdbReader, emit: ContentSink<'_>) -> RdbResult<()> {
     reader.parts((RdbValue::Hash, emit), |reader, fields| {
         let (name, value) = (reader.element()?, reader.element()?);
         let expiry_ms = Some(reader.time()?).filter(|at| *at != NEVER);

@@ -111,11 +111,7 @@ pub(crate) fn write_suggestion(text: &[u8], score: f32, payload: &[u8], out: &mu
 }
 
 /// Reads a value behind its id.
-pub(super) fn read(
-    id: ModuleId,
-    reader: &mut RdbReader<'_>,
-    emit: ContentSink<'_>,
-) -> RdbResult<()> {
+pub(super) fn read(id: ModuleId, reader: &mut RdbReader, emit: ContentSink<'_>) -> RdbResult<()> {
     if !id.is_supported() {
         return Err(UNSUPPORTED);
     }
@@ -144,14 +140,14 @@ fn tagged<'r, 'a>(reader: &'r mut RdbReader<'a>, tag: u64) -> RdbResult<&'r mut 
 }
 
 /// A string without the zero byte at its end.
-fn terminated(reader: &mut RdbReader<'_>) -> RdbResult<Bytes> {
+fn terminated(reader: &mut RdbReader) -> RdbResult<Bytes> {
     let string = tagged(reader, STRING)?.element()?;
     Ok(string.slice(..string.len().checked_sub(1).ok_or(BAD)?))
 }
 
 /// Passes over data that belongs to no key. Returns its module, unless the data only says that there are no indexes.
 pub(super) fn pass_keyless(
-    reader: &mut RdbReader<'_>,
+    reader: &mut RdbReader,
     chunk_bytes: usize,
 ) -> RdbResult<Option<ModuleId>> {
     let id = ModuleId(reader.number()?);
@@ -166,7 +162,7 @@ pub(super) fn pass_keyless(
 
 /// Passes over the rest of a module's data. Returns whether it has nothing but zeros. In a file, each string is read in
 /// chunks of `chunk_bytes`.
-pub(super) fn pass(reader: &mut RdbReader<'_>, chunk_bytes: Option<usize>) -> RdbResult<bool> {
+pub(super) fn pass(reader: &mut RdbReader, chunk_bytes: Option<usize>) -> RdbResult<bool> {
     let mut is_empty = true;
     loop {
         if let Some(bytes) = chunk_bytes {

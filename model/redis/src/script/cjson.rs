@@ -53,7 +53,7 @@ impl Default for CjsonSettings {
     }
 }
 
-type CjsonFunction = fn(&Lua, &LuaArguments<'_>, &mut CjsonSettings) -> NativeResult<MultiValue>;
+type CjsonFunction = fn(&Lua, &LuaArguments, &mut CjsonSettings) -> NativeResult<MultiValue>;
 
 /// Makes the library's functions.
 pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Table> {
@@ -138,7 +138,7 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Ta
     Ok(library)
 }
 
-fn flag(args: &LuaArguments<'_>, index: usize, now: bool) -> NativeResult<bool> {
+fn flag(args: &LuaArguments, index: usize, now: bool) -> NativeResult<bool> {
     match args.value(index) {
         Value::Nil => Ok(now),
         Value::Boolean(flag) => Ok(flag),
@@ -148,13 +148,7 @@ fn flag(args: &LuaArguments<'_>, index: usize, now: bool) -> NativeResult<bool> 
     }
 }
 
-fn count(
-    lua: &Lua,
-    args: &LuaArguments<'_>,
-    index: usize,
-    least: i64,
-    now: i64,
-) -> NativeResult<i64> {
+fn count(lua: &Lua, args: &LuaArguments, index: usize, least: i64, now: i64) -> NativeResult<i64> {
     let count = args.integer_or(lua, index, now)?;
     let most = i64::from(i32::MAX);
     if !(least..=most).contains(&count) {

@@ -136,7 +136,7 @@ impl ScriptHost for LeaderScriptHost<'_, '_> {
 }
 
 /// `EVAL`, `FCALL` and their `_RO` forms.
-pub(crate) fn eval(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn eval(call: &mut CommandCall) -> CommandResult {
     let asked = match asked(call.args) {
         Ok(asked) => asked,
         Err(refusal) => return Ok(refusal),
@@ -194,7 +194,7 @@ pub(crate) fn eval(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `EVALSHA`, whose script the router did not know.
-pub(crate) fn unknown(_: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn unknown(_: &mut CommandCall) -> CommandResult {
     Err(CommandError::NoScript)
 }
 

@@ -144,7 +144,7 @@ fn encode_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> NativeResult<
 
 /// Decodes up to `limit` values (0 = all) from the byte `from` on. With a limit, the first result says where the next value
 /// begins; -1 = there is none.
-fn unpack(lua: &Lua, args: &LuaArguments<'_>, limit: i64, from: i64) -> NativeResult<MultiValue> {
+fn unpack(lua: &Lua, args: &LuaArguments, limit: i64, from: i64) -> NativeResult<MultiValue> {
     let text = args.string(lua, 0)?;
     let text = text.as_bytes();
     if from < 0 || limit < 0 {

@@ -75,7 +75,7 @@ impl<'a> StructPackFormat<'a> {
     /// The next element, which would begin at `offset`.
     fn next(
         &mut self,
-        args: &LuaArguments<'_>,
+        args: &LuaArguments,
         offset: usize,
     ) -> NativeResult<Option<StructPackField>> {
         while let Some(option) = self.text.get(self.at).copied() {

@@ -14,7 +14,7 @@ use crate::error::CommandError;
 use bytes::Bytes;
 
 /// Carries out a command whose number of arguments fits its arity.
-pub(crate) type Handler = fn(&mut CommandCall<'_, '_>) -> CommandResult;
+pub(crate) type Handler = fn(&mut CommandCall) -> CommandResult;
 
 /// Chapter of the documentation, first Redis version, and one sentence.
 type Docs = (CommandGroup, &'static str, &'static str);

@@ -428,7 +428,7 @@ pub fn check(spec: &CommandSpec, args: &[Bytes]) -> Result<(), CommandError> {
 }
 
 /// Evaluates a command whose `handler` relies on [`check`]. The router does not check what a script calls.
-pub(super) fn checked(call: &mut CommandCall<'_, '_>, handler: Handler) -> CommandResult {
+pub(super) fn checked(call: &mut CommandCall, handler: Handler) -> CommandResult {
     let spec = spec::lookup(&call.args[0]).expect("its row has the handler");
     check(spec, call.args).and_then(|()| handler(call))
 }

@@ -132,7 +132,7 @@ impl Keyspace {
     }
 
     /// Changes records as no command does.
-    pub fn edit(&mut self, edit: impl FnOnce(&mut CommandCall<'_, '_>)) {
+    pub fn edit(&mut self, edit: impl FnOnce(&mut CommandCall)) {
         let mut txn = Txn::new(&self.records);
         let context = self.context();
         edit(&mut CommandCall {

@@ -48,11 +48,7 @@ pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut RdbWriter) {
 }
 
 /// Adds the content of a `RESTORE` to a collection that has none of its elements, and saves it.
-pub(super) fn fill(
-    call: &mut CommandCall<'_, '_>,
-    mut to: Collection,
-    content: RdbValue,
-) -> TypeResult {
+pub(super) fn fill(call: &mut CommandCall, mut to: Collection, content: RdbValue) -> TypeResult {
     match content {
         RdbValue::Hash(fields) => hash::fill(call, &mut to, &fields)?,
         RdbValue::List(elements) => {
@@ -93,13 +89,13 @@ pub(super) fn live_records(key: &[u8], value: &ValueRecord<&[u8]>) -> Option<Ele
 }
 
 /// `HLEN`, `LLEN`, `SCARD`, `ZCARD`, `FT.SUGLEN`: the number of elements.
-pub(crate) fn len(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> CommandResult {
+pub(crate) fn len(call: &mut CommandCall, kind: ValueKind) -> CommandResult {
     let collection = call.open_at(1, kind)?;
     Ok(reply::int(collection.map_or(0, |it| it.len() as i64)))
 }
 
 /// `HDEL key field …`, `SREM key member …`: returns how many existed. The event has the name of the command.
-pub(crate) fn remove(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> CommandResult {
+pub(crate) fn remove(call: &mut CommandCall, kind: ValueKind) -> CommandResult {
     let Some(mut collection) = call.open_at(1, kind)? else {
         return Ok(reply::int(0));
     };
@@ -114,7 +110,7 @@ pub(crate) fn remove(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> Command
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`, `ZRANDMEMBER key [count [WITHSCORES]]`: a negative count may answer an element repeatedly.
-pub(crate) fn random_members(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> CommandResult {
+pub(crate) fn random_members(call: &mut CommandCall, kind: ValueKind) -> CommandResult {
     let mut random = Random::new(call.context.seed);
     let Some(count) = call.args.get(2) else {
         let Some(from) = call.open_at(1, kind)? else {

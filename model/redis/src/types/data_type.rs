@@ -105,7 +105,7 @@ impl<'k> StoredValue<'k> {
 
     /// Sets its key to a value that [has a version](Self::has_version). The caller has written its element records there under
     /// another `version`.
-    pub fn put_with_version(self, call: &mut CommandCall<'_, '_>, version: u64) -> TypeResult {
+    pub fn put_with_version(self, call: &mut CommandCall, version: u64) -> TypeResult {
         match self {
             Self::String(it) => {
                 let large = it.large.ok_or(CommandError::WrongType)?;
@@ -122,7 +122,7 @@ impl<'k> StoredValue<'k> {
     }
 
     /// Writes the whole value, with its expiry, under the key `to` of the same range. After an error, nothing is written.
-    pub fn copy(self, call: &mut CommandCall<'_, '_>, to: &Bytes) -> TypeResult {
+    pub fn copy(self, call: &mut CommandCall, to: &Bytes) -> TypeResult {
         match self {
             Self::String(text) => text.copy_to(call, to.clone())?,
             Self::Collection(from) => from.copy_to(call, to),
@@ -152,7 +152,7 @@ pub(crate) fn encoding(value: &ValueRecord<Bytes>) -> &'static str {
 
 /// Replaces whatever is at `key` by the content of a `RESTORE`. After an error, the caller clears all writes.
 pub(crate) fn restore(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: &Bytes,
     expires_at_ms: Option<u64>,
     content: RdbValue,
@@ -178,7 +178,7 @@ pub(crate) fn restore(
 }
 
 /// Adds a later chunk of a value whose first chunk was [restored](restore).
-pub(crate) fn extend(call: &mut CommandCall<'_, '_>, key: &Bytes, chunk: RdbValue) -> TypeResult {
+pub(crate) fn extend(call: &mut CommandCall, key: &Bytes, chunk: RdbValue) -> TypeResult {
     match chunk {
         RdbValue::String(addition) => {
             let text = call.read_string(key)?.ok_or(BAD_CONTENT)?;

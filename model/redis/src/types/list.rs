@@ -29,17 +29,12 @@ const SMALL_BYTES_MAX: usize = 60;
 
 const ENDS: [(&str, ListEnd); 2] = [("left", ListEnd::Left), ("right", ListEnd::Right)];
 
-fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
+fn open(call: &mut CommandCall) -> Result<Option<Collection>, CommandError> {
     call.open_at(1, ValueKind::List)
 }
 
 /// Adds an element to an end.
-pub(crate) fn add(
-    call: &mut CommandCall<'_, '_>,
-    list: &mut Collection,
-    end: ListEnd,
-    value: &[u8],
-) {
+pub(crate) fn add(call: &mut CommandCall, list: &mut Collection, end: ListEnd, value: &[u8]) {
     position::push(call, list, end, Bytes::copy_from_slice(value));
     let large = list.len() > SMALL_ENTRIES_MAX || value.len() > SMALL_BYTES_MAX;
     list.grow_if(large);
@@ -62,21 +57,21 @@ pub(crate) fn pop_event(end: ListEnd) -> &'static str {
 }
 
 /// `LPUSH key element …`, `RPUSH key element …`: returns the new length.
-pub(crate) fn push(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
+pub(crate) fn push(call: &mut CommandCall, end: ListEnd) -> CommandResult {
     let key = call.key(1);
     let list = call.open_or_create(&key, ValueKind::List)?;
     push_all(call, list, end)
 }
 
 /// `LPUSHX key element …`, `RPUSHX key element …`: as [`push`], but only if the list exists.
-pub(crate) fn pushx(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
+pub(crate) fn pushx(call: &mut CommandCall, end: ListEnd) -> CommandResult {
     match open(call)? {
         Some(list) => push_all(call, list, end),
         None => Ok(reply::int(0)),
     }
 }
 
-fn push_all(call: &mut CommandCall<'_, '_>, mut list: Collection, end: ListEnd) -> CommandResult {
+fn push_all(call: &mut CommandCall, mut list: Collection, end: ListEnd) -> CommandResult {
     for value in &call.args[2..] {
         add(call, &mut list, end, value);
     }
@@ -85,7 +80,7 @@ fn push_all(call: &mut CommandCall<'_, '_>, mut list: Collection, end: ListEnd) 
 }
 
 /// `LPOP key [count]`, `RPOP key [count]`.
-pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
+pub(crate) fn pop(call: &mut CommandCall, end: ListEnd) -> CommandResult {
     let count = match &call.args[2..] {
         [] => None,
         [count] => Some(positive(count)?),
@@ -109,7 +104,7 @@ pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult
 }
 
 /// `LMPOP numkeys key … LEFT | RIGHT [COUNT count]`, with so many arguments `before` these: from the first list that exists.
-pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> CommandResult {
+pub(crate) fn pop_first(call: &mut CommandCall, before: usize) -> CommandResult {
     let (keys, end, count) = parse_mpop(call.args, before, ENDS)?;
     let Some((index, mut list)) = call.open_first(keys, ValueKind::List)? else {
         return Ok(reply::nil_array(call.protocol));
@@ -122,7 +117,7 @@ pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> Comman
 }
 
 /// `LRANGE key start stop`.
-pub(crate) fn lrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn lrange(call: &mut CommandCall) -> CommandResult {
     let (start, stop) = (integer(&call.args[2])?, integer(&call.args[3])?);
     let list = open(call)?;
     let found = list.and_then(|list| {
@@ -136,7 +131,7 @@ pub(crate) fn lrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// The element at an index as typed. Negative indexes count from the end.
 fn at_index(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     list: &Collection,
     index: i64,
 ) -> Option<position::PositionedElement> {
@@ -145,7 +140,7 @@ fn at_index(
 }
 
 /// `LINDEX key index`.
-pub(crate) fn lindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn lindex(call: &mut CommandCall) -> CommandResult {
     let Some(list) = open(call)? else {
         return Ok(reply::nil(call.protocol));
     };
@@ -157,7 +152,7 @@ pub(crate) fn lindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `LSET key index element`.
-pub(crate) fn lset(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn lset(call: &mut CommandCall) -> CommandResult {
     let mut list = open(call)?.ok_or(CommandError::NoSuchKey)?;
     let index = integer(&call.args[2])?;
     let (position, _) =
@@ -173,7 +168,7 @@ pub(crate) fn lset(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `LINSERT key BEFORE | AFTER pivot element`: the new length, or -1 if there is no such pivot.
-pub(crate) fn linsert(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn linsert(call: &mut CommandCall) -> CommandResult {
     let after = keyword(&call.args[2], [("before", false), ("after", true)])?;
     let Some(mut list) = open(call)? else {
         return Ok(reply::int(0));
@@ -214,7 +209,7 @@ pub(crate) fn linsert(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `LREM key count element`: removes so many equal elements from the beginning, or from the end if
 /// `count` is negative. It removes all if `count` is 0.
-pub(crate) fn lrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn lrem(call: &mut CommandCall) -> CommandResult {
     let count = integer_within(&call.args[2], -i64::MAX, i64::MAX)?;
     let Some(mut list) = open(call)? else {
         return Ok(reply::int(0));
@@ -238,7 +233,7 @@ pub(crate) fn lrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `LTRIM key start stop`.
-pub(crate) fn ltrim(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn ltrim(call: &mut CommandCall) -> CommandResult {
     let (start, stop) = (integer(&call.args[2])?, integer(&call.args[3])?);
     let Some(mut list) = open(call)? else {
         return Ok(reply::ok());
@@ -257,7 +252,7 @@ pub(crate) fn ltrim(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `LPOS key element [RANK rank] [COUNT count] [MAXLEN length]`.
-pub(crate) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn lpos(call: &mut CommandCall) -> CommandResult {
     let (mut rank, mut count, mut length_max) = (1, None, 0);
     for option in call.args[3..].chunks(2) {
         let [name, value] = option else {
@@ -310,7 +305,7 @@ pub(crate) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`.
-pub(crate) fn lmove(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn lmove(call: &mut CommandCall) -> CommandResult {
     let ends = ends(call.args)?;
     move_element(call, ends)
 }
@@ -321,12 +316,12 @@ pub(crate) fn ends(args: &[Bytes]) -> Result<(ListEnd, ListEnd), CommandError> {
 }
 
 /// `RPOPLPUSH source destination`.
-pub(crate) fn rpoplpush(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn rpoplpush(call: &mut CommandCall) -> CommandResult {
     move_element(call, (ListEnd::Right, ListEnd::Left))
 }
 
 pub(crate) fn move_element(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     (from_end, to_end): (ListEnd, ListEnd),
 ) -> CommandResult {
     let (from, to) = (call.key(1), call.key(2));

@@ -38,7 +38,7 @@ type Completion = (f32, Vec<u8>, Vec<u8>);
 
 /// `FT.SUGADD key text score [INCR] [PAYLOAD payload]`: the size of the dictionary. As in Redis, a text that is empty or too
 /// long is not added.
-pub(crate) fn add(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn add(call: &mut CommandCall) -> CommandResult {
     let (args, key) = (call.args, call.key(1));
     let (mut options, mut increments, mut payload) = (args[4..].iter(), false, None);
     while let Some(option) = options.next() {
@@ -64,7 +64,7 @@ pub(crate) fn add(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `FT.SUGDEL key text`: 1 if it was there.
-pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn del(call: &mut CommandCall) -> CommandResult {
     let Some(mut dictionary) = open(call)? else {
         return Ok(reply::int(0));
     };
@@ -79,7 +79,7 @@ pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `FT.SUGGET key prefix [FUZZY] [MAX count] [WITHSCORES] [WITHPAYLOADS]`: a flat array, the best first.
-pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn get(call: &mut CommandCall) -> CommandResult {
     let (mut is_fuzzy, mut has_scores, mut has_payloads, mut count) = (false, false, false, 5);
     let mut options = call.args[3..].iter();
     while let Some(option) = options.next() {
@@ -190,7 +190,7 @@ fn after(start: &[u8]) -> Vec<u8> {
     end
 }
 
-fn open(call: &mut CommandCall<'_, '_>) -> TypeResult<Option<Collection>> {
+fn open(call: &mut CommandCall) -> TypeResult<Option<Collection>> {
     call.open_at(1, ValueKind::Suggestions)
 }
 
@@ -221,7 +221,7 @@ fn parse_record(record: &[u8]) -> (f32, &[u8]) {
 }
 
 /// Writes a suggestion.
-fn put(call: &mut CommandCall<'_, '_>, entry: Vec<u8>, score: f32, payload: &[u8]) -> TypeResult {
+fn put(call: &mut CommandCall, entry: Vec<u8>, score: f32, payload: &[u8]) -> TypeResult {
     if score.is_nan() {
         return Err(CommandError::NotFinite);
     }
@@ -244,7 +244,7 @@ pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut RdbWriter) {
 
 /// Adds the content of a `RESTORE`.
 pub(super) fn fill(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     to: &mut Collection,
     all: &[module::Suggestion],
 ) -> TypeResult {

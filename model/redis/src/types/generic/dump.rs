@@ -18,7 +18,7 @@ use bytes::Bytes;
 const BYTES_PER_STEP: usize = 256;
 
 /// `DUMP key`: a null if there is no such key.
-pub(crate) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn dump(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let Some(value) = call.read(&key) else {
         return Ok(reply::nil(call.protocol));
@@ -30,7 +30,7 @@ pub(crate) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// A value with its type, in the format of snapshots.
 pub(super) fn payload(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     key: &Bytes,
     value: &ValueRecord<Bytes>,
 ) -> Result<RdbWriter, CommandError> {
@@ -44,7 +44,7 @@ pub(super) fn payload(
 }
 
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`.
-pub(crate) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn restore(call: &mut CommandCall) -> CommandResult {
     let (replace, absolute) = restore_options(&call.args[4..])?;
     let key = call.key(1);
     let exists = call.read(&key).is_some();

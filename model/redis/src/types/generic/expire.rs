@@ -31,7 +31,7 @@ pub(crate) enum ExpiryOrigin {
 /// The moment that an expiry option names, in milliseconds since the Unix epoch: a positive
 /// number no greater than `i64::MAX`.
 pub(crate) fn expiry_ms(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     expiry: &ExpiryOption<'_>,
 ) -> Result<u64, CommandError> {
     let number = integer(expiry.number)?;
@@ -42,7 +42,7 @@ pub(crate) fn expiry_ms(
 /// Milliseconds since the Unix epoch; `None` if they do not fit. The moment may lie before the epoch if `number` is
 /// negative.
 pub(crate) fn moment_ms(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     number: i64,
     unit: ExpiryUnit,
     origin: ExpiryOrigin,
@@ -59,7 +59,7 @@ pub(crate) fn moment_ms(
 
 /// Gives an existing key another expiry, or deletes the key if that expiry has passed.
 pub(crate) fn set_expiry(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: Bytes,
     value: &ValueRecord<Bytes>,
     at_ms: u64,
@@ -121,7 +121,7 @@ impl ExpireConditions {
 
 /// `EXPIRE`, `PEXPIRE`, `EXPIREAT`, `PEXPIREAT`: 1 if the expiry was set.
 pub(crate) fn expire(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     unit: ExpiryUnit,
     origin: ExpiryOrigin,
 ) -> CommandResult {
@@ -143,11 +143,7 @@ pub(crate) fn expire(
 
 /// `TTL`, `PTTL`: the time left; `EXPIRETIME`, `PEXPIRETIME`: the moment, counted from the epoch. -1 if
 /// the key does not expire, -2 if there is no such key. Seconds are rounded to the nearest.
-pub(crate) fn ttl(
-    call: &mut CommandCall<'_, '_>,
-    unit: ExpiryUnit,
-    origin: ExpiryOrigin,
-) -> CommandResult {
+pub(crate) fn ttl(call: &mut CommandCall, unit: ExpiryUnit, origin: ExpiryOrigin) -> CommandResult {
     let key = call.key(1);
     let Some(value) = call.inspect(&key) else {
         return Ok(reply::int(-2));
@@ -166,7 +162,7 @@ pub(crate) fn ttl(
 }
 
 /// `PERSIST`: 1 if there was an expiry to remove.
-pub(crate) fn persist(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn persist(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     match call.read(&key) {
         Some(value) if value.expires_at_ms.is_some() => {

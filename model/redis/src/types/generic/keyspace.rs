@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 /// `DEL key …`, `UNLINK key …`: returns how many keys existed. Both leave the elements of
 /// collections to be removed in the background.
-pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn del(call: &mut CommandCall) -> CommandResult {
     let mut deleted = 0;
     for index in 1..call.args.len() {
         let key = call.key(index);
@@ -26,7 +26,7 @@ pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `EXISTS key …`, `TOUCH key …`: returns how many keys exist. A key named twice counts twice. `TOUCH` is an access to the keys.
-pub(crate) fn exists(call: &mut CommandCall<'_, '_>, is_access: bool) -> CommandResult {
+pub(crate) fn exists(call: &mut CommandCall, is_access: bool) -> CommandResult {
     let mut found = 0;
     for index in 1..call.args.len() {
         let key = call.key(index);
@@ -41,14 +41,14 @@ pub(crate) fn exists(call: &mut CommandCall<'_, '_>, is_access: bool) -> Command
 }
 
 /// `TYPE key`: `none` if there is no such key.
-pub(crate) fn type_of(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn type_of(call: &mut CommandCall) -> CommandResult {
     let value = call.inspect(&call.key(1));
     Ok(reply::simple(value.map_or("none", |it| it.kind.name())))
 }
 
 /// `RENAME key newkey`: moves the value with its expiry, and replaces any value of `newkey`.
 /// `RENAMENX key newkey`: returns 0 if `newkey` exists, even if it is `key` itself.
-pub(crate) fn rename(call: &mut CommandCall<'_, '_>, if_absent: bool) -> CommandResult {
+pub(crate) fn rename(call: &mut CommandCall, if_absent: bool) -> CommandResult {
     let (key, destination) = (call.key(1), call.key(2));
     let value = call.read(&key).ok_or(CommandError::NoSuchKey)?;
     if if_absent && call.read(&destination).is_some() {
@@ -72,7 +72,7 @@ pub(crate) fn rename(call: &mut CommandCall<'_, '_>, if_absent: bool) -> Command
 /// Writes a whole value under another key, including all elements of a collection. A value of a
 /// type that only a later version knows is refused, because its elements could not be copied.
 fn write_copy(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     from: &Bytes,
     to: &Bytes,
     value: &ValueRecord<Bytes>,
@@ -82,7 +82,7 @@ fn write_copy(
 }
 
 /// `COPY source destination [DB database] [REPLACE]`: 1 if it was copied.
-pub(crate) fn copy(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn copy(call: &mut CommandCall) -> CommandResult {
     let mut replace = false;
     let mut db = call.db;
     let mut rest = call.args[3..].iter();
@@ -113,7 +113,7 @@ pub(crate) fn copy(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `MOVE key database`: 1 if it was moved, 0 if there is no such key, or one with its name in the other database.
-pub(crate) fn move_key(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn move_key(call: &mut CommandCall) -> CommandResult {
     let db = parse_database(call.db.layout, &call.args[2])?;
     let (key, destination) = (call.key(1), keys::record_key(db, &call.args[1]));
     if key == destination {

@@ -32,7 +32,7 @@ const HELP: &[&str] = &[
 ];
 
 /// `MEMORY USAGE key [SAMPLES count]`, `MEMORY HELP`.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let subcommand = call.args[1].to_ascii_lowercase();
     match (&subcommand[..], call.args.len()) {
         (b"usage", 3..) => usage(call),
@@ -45,7 +45,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
 }
 
-fn usage(call: &mut CommandCall<'_, '_>) -> CommandResult {
+fn usage(call: &mut CommandCall) -> CommandResult {
     let mut samples = SAMPLES_DEFAULT;
     for option in call.args[3..].chunks(2) {
         let count = match option {

@@ -53,7 +53,7 @@ const HELP: &[&str] = &[
 ];
 
 /// `OBJECT ENCODING|FREQ|IDLETIME|REFCOUNT key`, `OBJECT HELP`.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let subcommand = call.args[1].to_ascii_lowercase();
     if subcommand == b"help" {
         return Ok(reply::lines(call.protocol, HELP));
@@ -73,7 +73,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `DEBUG OBJECT key`. A value has no address, and its last use is not recorded: both are 0.
-pub(crate) fn debug(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn debug(call: &mut CommandCall) -> CommandResult {
     let is_object = call.args[1].eq_ignore_ascii_case(b"object");
     if call.args.len() != 3 || !is_object {
         return Err(CommandError::subcommand_syntax("DEBUG", &call.args[1]));

@@ -41,7 +41,7 @@ pub struct ScanOptions<'a> {
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`, and the same of sets and sorted sets.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall, kind: ValueKind) -> CommandResult {
     let from = parse_cursor(&call.args[2])?;
     let Some(collection) = call.open_at(1, kind)? else {
         return Ok(page(call, 0, None, &[]));
@@ -84,7 +84,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> Comma
 
 /// `values_of` is the kind of the collection, if each element is followed by its value.
 fn page(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     next: u64,
     values_of: Option<ValueKind>,
     found: &[(Bytes, Bytes)],

@@ -120,7 +120,7 @@ enum SortWeight {
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE key]`.
 /// `SORT_RO` is the same without `STORE`.
-pub(crate) fn sort(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandResult {
+pub(crate) fn sort(call: &mut CommandCall, readonly: bool) -> CommandResult {
     let mut options = parse(&call.args[2..], readonly)?;
     let key = call.key(1);
     let open = |value: ValueRecord<Bytes>| match value.kind {
@@ -165,7 +165,7 @@ pub(crate) fn sort(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandRes
     }
 }
 
-fn store(call: &mut CommandCall<'_, '_>, destination: &Bytes, output: Vec<Option<Bytes>>) -> Bytes {
+fn store(call: &mut CommandCall, destination: &Bytes, output: Vec<Option<Bytes>>) -> Bytes {
     let key = keys::record_key(call.db, destination);
     let mut result = call.create(&key, ValueKind::List);
     for value in &output {
@@ -196,7 +196,7 @@ fn load(view: &dyn View, source: &Collection) -> Vec<Bytes> {
 }
 
 fn in_order(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     elements: Vec<Bytes>,
     options: &SortOptions<'_>,
 ) -> Result<Vec<Bytes>, CommandError> {
@@ -240,7 +240,7 @@ fn in_order(
 }
 
 /// The value that a pattern names for an element: a string, or with `->` a field of a hash. `#` is the element itself.
-fn lookup(call: &mut CommandCall<'_, '_>, pattern: &[u8], element: &Bytes) -> Option<Bytes> {
+fn lookup(call: &mut CommandCall, pattern: &[u8], element: &Bytes) -> Option<Bytes> {
     if pattern == b"#" {
         return Some(element.clone());
     }

@@ -49,7 +49,7 @@ fn place(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, CommandError> {
 }
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member …`.
-pub(crate) fn geoadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn geoadd(call: &mut CommandCall) -> CommandResult {
     let mut options = ZaddOptions::default();
     let mut at = 2;
     while let Some(option) = call.args.get(at) {
@@ -80,7 +80,7 @@ fn place_of(set: &Collection, view: &dyn View, member: &[u8]) -> Option<GeoPoint
 }
 
 /// `GEODIST key member member [M | KM | FT | MI]`.
-pub(crate) fn geodist(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn geodist(call: &mut CommandCall) -> CommandResult {
     let meters = match &call.args[4..] {
         [] => 1.0,
         [text] => unit(text)?,
@@ -105,14 +105,14 @@ fn distance_text(distance: f64) -> String {
 }
 
 /// `GEOHASH key member …`.
-pub(crate) fn geohash(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn geohash(call: &mut CommandCall) -> CommandResult {
     of_members(call, |reply, place| {
         reply.bulk_or_nil(place.map(GeoPoint::geohash))
     })
 }
 
 /// `GEOPOS key member …`.
-pub(crate) fn geopos(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn geopos(call: &mut CommandCall) -> CommandResult {
     of_members(call, |reply, place| match place {
         Some(place) => push_place(reply, place),
         None => reply.nil_array(),
@@ -120,7 +120,7 @@ pub(crate) fn geopos(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn of_members(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     push: fn(&mut ReplyWriter, Option<GeoPoint>) -> &mut ReplyWriter,
 ) -> CommandResult {
     let set = zset::open(call)?;
@@ -227,7 +227,7 @@ struct GeoMatch {
 impl GeoQuery {
     /// Parses the arguments of a command on `set`.
     fn parse(
-        call: &CommandCall<'_, '_>,
+        call: &CommandCall,
         form: GeoSearchKind,
         set: Option<&Collection>,
     ) -> Result<Self, CommandError> {
@@ -346,7 +346,7 @@ impl GeoQuery {
     }
 
     /// Refuses options that are missing, or contradict each other.
-    fn check(&self, call: &CommandCall<'_, '_>, form: GeoSearchKind) -> Result<(), CommandError> {
+    fn check(&self, call: &CommandCall, form: GeoSearchKind) -> Result<(), CommandError> {
         if self.destination_at.is_some()
             && (self.with_distance || self.with_hash || self.with_place)
         {
@@ -441,7 +441,7 @@ impl GeoQuery {
         found
     }
 
-    fn reply(&self, call: &CommandCall<'_, '_>, found: &[GeoMatch]) -> Bytes {
+    fn reply(&self, call: &CommandCall, found: &[GeoMatch]) -> Bytes {
         let more = [self.with_distance, self.with_hash, self.with_place];
         let more = more.into_iter().filter(|with| *with).count();
         let mut reply = ReplyWriter::new(call.protocol);
@@ -467,7 +467,7 @@ impl GeoQuery {
 
 /// The place of a member that a search begins from.
 fn member(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     set: Option<&Collection>,
     name: &[u8],
 ) -> Result<GeoSearchCenter, CommandError> {
@@ -481,7 +481,7 @@ fn member(
 }
 
 /// Evaluates a command that searches.
-pub(crate) fn search(call: &mut CommandCall<'_, '_>, form: GeoSearchKind) -> CommandResult {
+pub(crate) fn search(call: &mut CommandCall, form: GeoSearchKind) -> CommandResult {
     let source_at = if form == GeoSearchKind::Stored { 2 } else { 1 };
     let set = call.open_at(source_at, ValueKind::SortedSet)?;
     let query = GeoQuery::parse(call, form, set.as_ref())?;

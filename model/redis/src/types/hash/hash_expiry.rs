@@ -46,7 +46,7 @@ pub(crate) fn expiry_of(hash: &Collection, view: &dyn View, field: &[u8]) -> Opt
 
 /// Lets a field expire at another time, or never. The field exists.
 pub(crate) fn set_expiry(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     hash: &mut Collection,
     field: &[u8],
     at_ms: Option<u64>,
@@ -78,7 +78,7 @@ pub(crate) fn set_expiry(
 }
 
 /// A field is overwritten or removed: it no longer expires.
-pub(crate) fn forget(call: &mut CommandCall<'_, '_>, hash: &mut Collection, field: &[u8]) {
+pub(crate) fn forget(call: &mut CommandCall, hash: &mut Collection, field: &[u8]) {
     if hash.meta.next_expiry_ms.is_some() {
         set_expiry(call, hash, field, None);
     }
@@ -99,7 +99,7 @@ pub(crate) fn is_due<B: AsRef<[u8]>>(value: &ValueRecord<B>, now_ms: u64) -> boo
 
 /// Removes up to `most` fields that are due. Returns how many there were.
 pub(crate) fn remove_due(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: &Bytes,
     value: &ValueRecord<Bytes>,
     most: usize,
@@ -141,7 +141,7 @@ pub(crate) fn remove_due(
 
 /// The moment that an argument names, in milliseconds since the Unix epoch.
 fn moment(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     text: &[u8],
     unit: ExpiryUnit,
     origin: ExpiryOrigin,
@@ -196,14 +196,14 @@ const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
 const NO_FIELD: i64 = -2;
 
-fn no_fields(call: &CommandCall<'_, '_>, count: usize) -> Bytes {
+fn no_fields(call: &CommandCall, count: usize) -> Bytes {
     reply::array_of(call.protocol, 0..count, |reply, _| reply.int(NO_FIELD))
 }
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field …` and its kin. For each field: -2 if there is none, 0 if
 /// the condition does not hold, 1 if the expiry was set, 2 if the field was deleted because the time has passed.
 pub(crate) fn expire(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     unit: ExpiryUnit,
     origin: ExpiryOrigin,
 ) -> CommandResult {
@@ -245,11 +245,7 @@ pub(crate) fn expire(
 
 /// `HTTL key FIELDS count field …` and its kin. For each field: -2 if there is none, -1 if it does not expire, else when.
 /// Seconds are rounded up.
-pub(crate) fn ttl(
-    call: &mut CommandCall<'_, '_>,
-    unit: ExpiryUnit,
-    origin: ExpiryOrigin,
-) -> CommandResult {
+pub(crate) fn ttl(call: &mut CommandCall, unit: ExpiryUnit, origin: ExpiryOrigin) -> CommandResult {
     let hash = open(call)?;
     let fields = fields(&call.args[2..], NOT_POSITIVE)?;
     let since_ms = match origin {
@@ -273,7 +269,7 @@ pub(crate) fn ttl(
 }
 
 /// `HPERSIST key FIELDS count field …`. For each field: -2 if there is none, -1 if it does not expire anyway, else 1.
-pub(crate) fn persist(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn persist(call: &mut CommandCall) -> CommandResult {
     let hash = open(call)?;
     let fields = fields(&call.args[2..], NOT_POSITIVE)?;
     let Some(mut hash) = hash else {
@@ -297,7 +293,7 @@ pub(crate) fn persist(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `HGETDEL key FIELDS count field …`: answers fields and removes them.
-pub(crate) fn hgetdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hgetdel(call: &mut CommandCall) -> CommandResult {
     let hash = open(call)?;
     let fields = fields(&call.args[2..], NOT_POSITIVE)?;
     let Some(mut hash) = hash else {
@@ -319,7 +315,7 @@ pub(crate) fn hgetdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field …`: answers fields and changes when they
 /// expire.
-pub(crate) fn hgetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hgetex(call: &mut CommandCall) -> CommandResult {
     let hash = open(call)?;
     let is_option = |name: &[u8]| name == b"persist" || expiry_option(name).is_some();
     let (front, behind) = split_options(&call.args[2..], is_option);
@@ -375,7 +371,7 @@ struct HsetexOptions {
 }
 
 impl HsetexOptions {
-    fn parse(call: &CommandCall<'_, '_>) -> Result<Self, CommandError> {
+    fn parse(call: &CommandCall) -> Result<Self, CommandError> {
         let mut options = HsetexOptions::default();
         let mut rest = &call.args[2..];
         while let [option, after @ ..] = rest {
@@ -441,7 +437,7 @@ impl HsetexOptions {
 }
 
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …`: 1 if they were set.
-pub(crate) fn hsetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hsetex(call: &mut CommandCall) -> CommandResult {
     let options = HsetexOptions::parse(call)?;
     let key = call.key(1);
     let mut hash = call.open_or_create(&key, ValueKind::Hash)?;

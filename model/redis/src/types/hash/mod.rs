@@ -23,24 +23,24 @@ use std::ops::ControlFlow;
 pub(crate) const SMALL_ENTRIES_MAX: usize = 512;
 pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
-fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
+fn open(call: &mut CommandCall) -> Result<Option<Collection>, CommandError> {
     call.open_at(1, ValueKind::Hash)
 }
 
-fn open_or_create(call: &mut CommandCall<'_, '_>) -> Result<Collection, CommandError> {
+fn open_or_create(call: &mut CommandCall) -> Result<Collection, CommandError> {
     let key = call.key(1);
     call.open_or_create(&key, ValueKind::Hash)
 }
 
 /// The value of the field that the second argument names.
-fn field(call: &mut CommandCall<'_, '_>) -> Result<Option<Bytes>, CommandError> {
+fn field(call: &mut CommandCall) -> Result<Option<Bytes>, CommandError> {
     let hash = open(call)?;
     Ok(hash.and_then(|hash| hash.member(&*call.txn, &call.args[2])))
 }
 
 /// Sets one field; returns whether it is new.
 pub(crate) fn put(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     hash: &mut Collection,
     field: &[u8],
     value: &[u8],
@@ -52,16 +52,16 @@ pub(crate) fn put(
 }
 
 /// `HSET key field value …`: returns how many fields are new.
-pub(crate) fn hset(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hset(call: &mut CommandCall) -> CommandResult {
     set_fields(call).map(reply::int)
 }
 
 /// `HMSET key field value …`.
-pub(crate) fn hmset(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hmset(call: &mut CommandCall) -> CommandResult {
     set_fields(call).map(|_| reply::ok())
 }
 
-fn set_fields(call: &mut CommandCall<'_, '_>) -> Result<i64, CommandError> {
+fn set_fields(call: &mut CommandCall) -> Result<i64, CommandError> {
     if !call.args.len().is_multiple_of(2) {
         return Err(call.wrong_arity());
     }
@@ -78,7 +78,7 @@ fn set_fields(call: &mut CommandCall<'_, '_>) -> Result<i64, CommandError> {
 }
 
 /// `HSETNX key field value`: 1 if it was set.
-pub(crate) fn hsetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hsetnx(call: &mut CommandCall) -> CommandResult {
     let mut hash = open_or_create(call)?;
     if hash.member(&*call.txn, &call.args[2]).is_some() {
         return Ok(reply::int(0));
@@ -89,7 +89,7 @@ pub(crate) fn hsetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `HGET key field`.
-pub(crate) fn hget(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hget(call: &mut CommandCall) -> CommandResult {
     Ok(match field(call)? {
         Some(value) => reply::bulk(&value),
         None => reply::nil(call.protocol),
@@ -97,7 +97,7 @@ pub(crate) fn hget(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `HMGET key field …`.
-pub(crate) fn hmget(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hmget(call: &mut CommandCall) -> CommandResult {
     let hash = open(call)?;
     let value = |field: &Bytes| hash.as_ref()?.member(&*call.txn, field);
     let values = call.args[2..].iter().map(value);
@@ -105,7 +105,7 @@ pub(crate) fn hmget(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `HGETALL key`, `HKEYS key`, `HVALS key`.
-pub(crate) fn all(call: &mut CommandCall<'_, '_>, fields: bool, values: bool) -> CommandResult {
+pub(crate) fn all(call: &mut CommandCall, fields: bool, values: bool) -> CommandResult {
     let hash = open(call)?;
     let size = hash.as_ref().map_or(0, Collection::len);
     let mut reply = ReplyWriter::new(call.protocol);
@@ -133,19 +133,19 @@ pub(crate) fn all(call: &mut CommandCall<'_, '_>, fields: bool, values: bool) ->
 }
 
 /// `HEXISTS key field`.
-pub(crate) fn hexists(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hexists(call: &mut CommandCall) -> CommandResult {
     Ok(reply::int(i64::from(field(call)?.is_some())))
 }
 
 /// `HSTRLEN key field`: 0 if there is no such field.
-pub(crate) fn hstrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hstrlen(call: &mut CommandCall) -> CommandResult {
     Ok(reply::int(
         field(call)?.map_or(0, |value| value.len() as i64),
     ))
 }
 
 /// `HINCRBY key field increment`: a missing field counts as 0.
-pub(crate) fn hincrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hincrby(call: &mut CommandCall) -> CommandResult {
     let by = integer(&call.args[3])?;
     let mut hash = open_or_create(call)?;
     let before = match hash.member(&*call.txn, &call.args[2]) {
@@ -163,7 +163,7 @@ pub(crate) fn hincrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `HINCRBYFLOAT key field increment`.
-pub(crate) fn hincrbyfloat(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn hincrbyfloat(call: &mut CommandCall) -> CommandResult {
     let by = LongDouble::parse(&call.args[3]).ok_or(CommandError::NotFloat)?;
     if by.is_infinite() {
         return Err(CommandError::Of("ERR value is NaN or Infinity"));
@@ -197,7 +197,7 @@ pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut RdbWriter) {
 
 /// Adds the content of a `RESTORE`.
 pub(super) fn fill(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     to: &mut Collection,
     fields: &[HashField],
 ) -> TypeResult {

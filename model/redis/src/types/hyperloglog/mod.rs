@@ -16,7 +16,7 @@ use registers::HllSketch;
 
 /// The sketch at a key, with its expiry.
 fn open(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: &Bytes,
 ) -> Result<Option<(HllSketch, Option<u64>)>, CommandError> {
     let Some(text) = call.read_string(key)? else {
@@ -28,19 +28,14 @@ fn open(
     Ok(Some((sketch, text.expires_at_ms())))
 }
 
-fn save(
-    call: &mut CommandCall<'_, '_>,
-    key: Bytes,
-    sketch: &HllSketch,
-    expires_at_ms: Option<u64>,
-) {
+fn save(call: &mut CommandCall, key: Bytes, sketch: &HllSketch, expires_at_ms: Option<u64>) {
     call.put(key, value::string(RAW, expires_at_ms, &[sketch.bytes()]));
 }
 
 const CORRUPTED: CommandError = CommandError::Of("INVALIDOBJ Corrupted HLL object detected");
 
 /// `PFADD key element …`: 1 if the estimate may have changed.
-pub(crate) fn pfadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn pfadd(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let found = open(call, &key)?;
     let mut changed = found.is_none();
@@ -58,7 +53,7 @@ pub(crate) fn pfadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `PFCOUNT key …`: the estimated size of the union.
-pub(crate) fn pfcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn pfcount(call: &mut CommandCall) -> CommandResult {
     if call.args.len() == 2 {
         let key = call.key(1);
         let Some((mut sketch, expires_at_ms)) = open(call, &key)? else {
@@ -78,7 +73,7 @@ pub(crate) fn pfcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// The greatest value of each register over all keys, and whether any sketch is dense.
-fn union(call: &mut CommandCall<'_, '_>) -> Result<(Vec<u8>, bool), CommandError> {
+fn union(call: &mut CommandCall) -> Result<(Vec<u8>, bool), CommandError> {
     let mut max = vec![0; registers::COUNT];
     let mut dense = false;
     for index in 1..call.args.len() {
@@ -96,7 +91,7 @@ fn union(call: &mut CommandCall<'_, '_>) -> Result<(Vec<u8>, bool), CommandError
 }
 
 /// `PFMERGE destination source …`: stores the union, which includes the destination's own elements.
-pub(crate) fn pfmerge(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn pfmerge(call: &mut CommandCall) -> CommandResult {
     let (max, dense) = union(call)?;
     let key = call.key(1);
     let found = open(call, &key)?;

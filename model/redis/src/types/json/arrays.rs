@@ -13,18 +13,18 @@ use crate::types::data_type::TypeResult;
 const NO_ARRAY: &str = " or not an array";
 
 /// `JSON.ARRAPPEND key path value …`.
-pub(crate) fn append(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn append(call: &mut CommandCall) -> CommandResult {
     add(call, 3, None)
 }
 
 /// `JSON.ARRINSERT key path index value …`.
-pub(crate) fn insert(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn insert(call: &mut CommandCall) -> CommandResult {
     let index = integer(&call.args[3])?;
     add(call, 4, Some(index))
 }
 
 /// `JSON.ARRPOP key [path [index]]`.
-pub(crate) fn pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn pop(call: &mut CommandCall) -> CommandResult {
     let args = call.args;
     if args.len() > 3 && args[2].eq_ignore_ascii_case(b"format") {
         return Err(CommandError::UnsupportedOption("FORMAT".into()));
@@ -48,7 +48,7 @@ pub(crate) fn pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.ARRTRIM key path start stop`. Both are included.
-pub(crate) fn trim(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn trim(call: &mut CommandCall) -> CommandResult {
     let (start, stop) = (integer(&call.args[3])?, integer(&call.args[4])?);
     resize(call, |_, elements| {
         let length = elements.len();
@@ -66,7 +66,7 @@ pub(super) fn nearest(index: i64, length: usize) -> usize {
 }
 
 /// Adds the arguments from `values_at` on, before `index` or else at the end.
-fn add(call: &mut CommandCall<'_, '_>, values_at: usize, index: Option<i64>) -> CommandResult {
+fn add(call: &mut CommandCall, values_at: usize, index: Option<i64>) -> CommandResult {
     // As one array, the values count together towards the limits.
     let work = JsonWorkBudget::of(call.txn);
     for typed in &call.args[values_at..] {
@@ -89,8 +89,8 @@ fn add(call: &mut CommandCall<'_, '_>, values_at: usize, index: Option<i64>) -> 
 
 /// Changes each array at the path, and answers the new lengths.
 fn resize(
-    call: &mut CommandCall<'_, '_>,
-    change: impl Fn(&JsonWorkBudget<'_>, &mut Vec<Json>) -> TypeResult,
+    call: &mut CommandCall,
+    change: impl Fn(&JsonWorkBudget, &mut Vec<Json>) -> TypeResult,
 ) -> CommandResult {
     let updated = update(call, |work, value| {
         let Some(elements) = value.as_array_mut() else {

@@ -14,7 +14,7 @@ pub(super) enum NumberEquality {
 
 /// Numbers and strings have an order. Other values are equal, or else the answer is `None`.
 pub(super) fn order(
-    work: &JsonWorkBudget<'_>,
+    work: &JsonWorkBudget,
     left: &Json,
     right: &Json,
     numbers: NumberEquality,

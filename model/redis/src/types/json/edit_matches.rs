@@ -27,7 +27,7 @@ fn for_children(value: &mut Json, visit: impl FnMut(&mut Json) -> TypeResult) ->
 }
 
 impl JsonMatchAddresses {
-    pub fn new(work: &JsonWorkBudget<'_>, matches: &[&Json]) -> TypeResult<JsonMatchAddresses> {
+    pub fn new(work: &JsonWorkBudget, matches: &[&Json]) -> TypeResult<JsonMatchAddresses> {
         work.charge(4 * matches.len())?;
         make(2 * size_of_val(matches));
         let mut all: Vec<_> = matches.iter().map(|it| address(it)).zip(0..).collect();

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path …]`. Several paths give an object with a member for each.
-pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn get(call: &mut CommandCall) -> CommandResult {
     let (format, typed) = options(call.args)?;
     let Some(stored) = call.document(1)? else {
         return Ok(reply::nil(call.protocol));
@@ -38,7 +38,7 @@ pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.MGET key … path`. A key of another type counts as missing.
-pub(crate) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn mget(call: &mut CommandCall) -> CommandResult {
     let path_at = call.args.len() - 1;
     let all = Vec::from_iter((1..path_at).map(|at| call.document(at).ok().flatten()));
     let work = JsonWorkBudget::of(call.txn);
@@ -90,7 +90,7 @@ fn options(args: &[bytes::Bytes]) -> TypeResult<(JsonWhitespace<'_>, Vec<&[u8]>)
 
 /// The text of a path's matches in a stored document; `None` if a legacy path has none.
 fn text_at<'s>(
-    work: &JsonWorkBudget<'_>,
+    work: &JsonWorkBudget,
     stored: &'s [u8],
     path: &JsonPath,
     format: JsonWhitespace<'_>,

@@ -27,9 +27,9 @@ enum JsonInspectError<'a> {
 /// Answers for the key at `key_at`, and the path behind it. `answer` returns whether the match has the right type, and only then
 /// writes. `instead` gives the reply if there is no answer; `None` is a null.
 fn inspect(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key_at: usize,
-    mut answer: impl FnMut(&JsonWorkBudget<'_>, &Json, &mut ReplyWriter) -> TypeResult<bool>,
+    mut answer: impl FnMut(&JsonWorkBudget, &Json, &mut ReplyWriter) -> TypeResult<bool>,
     instead: impl FnOnce(JsonInspectError<'_>, &JsonPath) -> TypeResult<Option<Bytes>>,
 ) -> CommandResult {
     let stored = call.document(key_at)?;
@@ -69,13 +69,13 @@ fn inspect(
 /// An `answer` for [`inspect`]: the length of a match, if it has the right type.
 fn length(
     of: fn(&Json) -> Option<usize>,
-) -> impl Fn(&JsonWorkBudget<'_>, &Json, &mut ReplyWriter) -> TypeResult<bool> {
+) -> impl Fn(&JsonWorkBudget, &Json, &mut ReplyWriter) -> TypeResult<bool> {
     move |_, value, reply| Ok(of(value).map(|it| reply.int(it as i64)).is_some())
 }
 
 /// `JSON.TYPE key [path]`. In RESP3, an array of one element encloses the reply.
-pub(crate) fn type_of(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let answer = |_: &JsonWorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+pub(crate) fn type_of(call: &mut CommandCall) -> CommandResult {
+    let answer = |_: &JsonWorkBudget, value: &Json, reply: &mut ReplyWriter| {
         reply.bulk(type_name(value).as_bytes());
         Ok(true)
     };
@@ -87,7 +87,7 @@ pub(crate) fn type_of(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.STRLEN key [path]`, in bytes.
-pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn strlen(call: &mut CommandCall) -> CommandResult {
     let length = length(|value| value.as_str().map(str::len));
     inspect(call, 1, length, |lack, path| match lack {
         JsonInspectError::Key if path.is_legacy() => Ok(None),
@@ -98,7 +98,7 @@ pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.ARRLEN key [path]`.
-pub(crate) fn arrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn arrlen(call: &mut CommandCall) -> CommandResult {
     let length = length(|value| value.as_array().map(Vec::len));
     inspect(call, 1, length, |lack, path| match lack {
         JsonInspectError::Key if path.is_legacy() => Ok(None),
@@ -109,12 +109,12 @@ pub(crate) fn arrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.ARRINDEX key path value [start [stop]]`. The stop is excluded, and 0 is the end.
-pub(crate) fn arrindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn arrindex(call: &mut CommandCall) -> CommandResult {
     call.at_most(6)?;
     let [start, stop] = [4, 5].map(|at| call.args.get(at).map_or(Ok(0), |it| integer(it)));
     let (start, stop) = (start?, stop?);
     let wanted = ParsedJson::read(&JsonWorkBudget::of(call.txn), &call.args[3])?.json;
-    let answer = |work: &JsonWorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+    let answer = |work: &JsonWorkBudget, value: &Json, reply: &mut ReplyWriter| {
         let Some(elements) = value.as_array() else {
             return Ok(false);
         };
@@ -139,7 +139,7 @@ pub(crate) fn arrindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.OBJLEN key [path]`.
-pub(crate) fn objlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn objlen(call: &mut CommandCall) -> CommandResult {
     let length = length(|value| value.as_object().map(|it| it.len()));
     inspect(call, 1, length, |lack, path| match lack {
         JsonInspectError::Key if !path.is_legacy() => Err(path.missing(" or not an object")),
@@ -149,8 +149,8 @@ pub(crate) fn objlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.OBJKEYS key [path]`.
-pub(crate) fn objkeys(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let answer = |work: &JsonWorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+pub(crate) fn objkeys(call: &mut CommandCall) -> CommandResult {
+    let answer = |work: &JsonWorkBudget, value: &Json, reply: &mut ReplyWriter| {
         let Some(members) = value.as_object() else {
             return Ok(false);
         };
@@ -169,8 +169,8 @@ pub(crate) fn objkeys(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.RESP key [path]`. An array begins with `[`, and an object with `{`.
-pub(crate) fn resp(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let answer = |work: &JsonWorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+pub(crate) fn resp(call: &mut CommandCall) -> CommandResult {
+    let answer = |work: &JsonWorkBudget, value: &Json, reply: &mut ReplyWriter| {
         write_resp(work, value, reply).map(|()| true)
     };
     inspect(call, 1, answer, |lack, path| match lack {
@@ -181,7 +181,7 @@ pub(crate) fn resp(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// Writes a value in the types of RESP.
 pub(super) fn write_resp(
-    work: &JsonWorkBudget<'_>,
+    work: &JsonWorkBudget,
     value: &Json,
     reply: &mut ReplyWriter,
 ) -> TypeResult {
@@ -213,7 +213,7 @@ pub(super) fn write_resp(
 }
 
 /// `JSON.DEBUG MEMORY key [path]`, which answers the bytes of compact text, and `JSON.DEBUG HELP`.
-pub(crate) fn debug(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn debug(call: &mut CommandCall) -> CommandResult {
     if call.args[1].eq_ignore_ascii_case(b"help") {
         let lines = [
             "MEMORY <key> [path] - answers the bytes of a value",
@@ -221,7 +221,7 @@ pub(crate) fn debug(call: &mut CommandCall<'_, '_>) -> CommandResult {
         ];
         return Ok(reply::lines(call.protocol, &lines));
     }
-    let bytes = |work: &JsonWorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+    let bytes = |work: &JsonWorkBudget, value: &Json, reply: &mut ReplyWriter| {
         reply.int(JsonWriter::compact(work, value)?.len() as i64);
         Ok(true)
     };

@@ -63,7 +63,7 @@ pub fn parse(text: &[u8]) -> Option<Json> {
 
 /// Sets `key` to the document of a `RESTORE`.
 pub(super) fn restore(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: &Bytes,
     expires_at_ms: Option<u64>,
     text: &[u8],

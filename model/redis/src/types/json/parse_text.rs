@@ -30,13 +30,13 @@ pub(super) struct ParsedJson {
 
 impl ParsedJson {
     /// The error quotes the text.
-    pub fn read(work: &JsonWorkBudget<'_>, text: &[u8]) -> TypeResult<ParsedJson> {
+    pub fn read(work: &JsonWorkBudget, text: &[u8]) -> TypeResult<ParsedJson> {
         ParsedJson::rounded(work, text, None)
     }
 
     /// As [`read`](Self::read). Arrays of numbers get the precision, if there is one.
     pub fn rounded(
-        work: &JsonWorkBudget<'_>,
+        work: &JsonWorkBudget,
         text: &[u8],
         precision: Option<FloatPrecision>,
     ) -> TypeResult<ParsedJson> {
@@ -66,7 +66,7 @@ impl ParsedJson {
     }
 
     /// A copy for a document. Fails when the copies together can't fit into one.
-    pub fn copy(&self, work: &JsonWorkBudget<'_>) -> TypeResult<Json> {
+    pub fn copy(&self, work: &JsonWorkBudget) -> TypeResult<Json> {
         let earlier = self.copies.replace(self.copies.get() + 1);
         if earlier * self.bytes > DOCUMENT_BYTES_MAX || earlier * self.values > VALUES_MAX {
             return Err(TOO_LARGE);

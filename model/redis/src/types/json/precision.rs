@@ -36,7 +36,7 @@ impl FloatPrecision {
     }
 
     /// Rounds the elements of an array, if all are numbers. The error has no code.
-    pub fn round_all(self, work: &JsonWorkBudget<'_>, elements: &mut [Json]) -> Result<(), String> {
+    pub fn round_all(self, work: &JsonWorkBudget, elements: &mut [Json]) -> Result<(), String> {
         if !elements.iter().all(Json::is_number) {
             return Ok(());
         }

@@ -46,10 +46,7 @@ impl JsonArithmeticOp {
 }
 
 /// `JSON.NUMINCRBY key path number` and its kin. RESP2 gets JSON text. RESP3 gets an array of numbers, whatever the path is.
-pub(crate) fn calculate(
-    call: &mut CommandCall<'_, '_>,
-    arithmetic: JsonArithmeticOp,
-) -> CommandResult {
+pub(crate) fn calculate(call: &mut CommandCall, arithmetic: JsonArithmeticOp) -> CommandResult {
     let operand = ParsedJson::read(&JsonWorkBudget::of(call.txn), &call.args[3])?.json;
     let updated = update(call, |work, value| {
         if !value.is_number() {
@@ -80,7 +77,7 @@ pub(crate) fn calculate(
 }
 
 /// `JSON.TOGGLE key path`. JSONPath gives integers, and a legacy path gives JSON text.
-pub(crate) fn toggle(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn toggle(call: &mut CommandCall) -> CommandResult {
     let updated = update(call, |_, value| {
         let Json::Bool(flag) = value else {
             return Ok(None);
@@ -98,11 +95,11 @@ pub(crate) fn toggle(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.STRAPPEND key [path] string`: the new lengths, in bytes.
-pub(crate) fn strappend(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn strappend(call: &mut CommandCall) -> CommandResult {
     call.at_most(4)?;
     let (typed, before) = call.args.split_last().ok_or(CommandError::Syntax)?;
     let addition = ParsedJson::read(&JsonWorkBudget::of(call.txn), typed)?;
-    let append = |work: &JsonWorkBudget<'_>, value: &mut Json| {
+    let append = |work: &JsonWorkBudget, value: &mut Json| {
         let Json::String(text) = value else {
             return Ok(None);
         };

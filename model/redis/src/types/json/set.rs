@@ -29,7 +29,7 @@ enum JsonSetMode {
 }
 
 /// `JSON.SET key path value [NX | XX] [FPHA type]`.
-pub(crate) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn set(call: &mut CommandCall) -> CommandResult {
     let (mut mode, mut precision) = (JsonSetMode::Always, None);
     let mut options = call.args[4..].iter();
     while let Some(option) = options.next() {
@@ -48,7 +48,7 @@ pub(crate) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.MERGE key path patch`.
-pub(crate) fn merge(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn merge(call: &mut CommandCall) -> CommandResult {
     if call.args.len() > 4 {
         return Err(CommandError::Syntax);
     }
@@ -56,7 +56,7 @@ pub(crate) fn merge(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.MSET (key path value) …`. Each triple sees those before it.
-pub(crate) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn mset(call: &mut CommandCall) -> CommandResult {
     let args = call.args;
     if args.len() % 3 != 1 {
         return Err(call.wrong_arity());
@@ -91,7 +91,7 @@ pub(crate) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.DEL key [path]`, `JSON.FORGET key [path]`. As in Redis 8, a document that loses its last value is removed.
-pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn del(call: &mut CommandCall) -> CommandResult {
     call.at_most(3)?;
     let Some(stored) = call.document(1)? else {
         return Ok(reply::int(0));
@@ -118,7 +118,7 @@ pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `JSON.CLEAR key [path]`: empties arrays and objects, and sets numbers to 0. Answers how many have changed.
-pub(crate) fn clear(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn clear(call: &mut CommandCall) -> CommandResult {
     let stored = call.document(1)?.ok_or(NO_KEY)?;
     let work = JsonWorkBudget::of(call.txn);
     let path = JsonPath::read(&work, path_at(call.args, 2))?;
@@ -143,7 +143,7 @@ pub(crate) fn clear(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn write_one(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     mode: JsonSetMode,
     precision: Option<FloatPrecision>,
 ) -> CommandResult {
@@ -161,7 +161,7 @@ fn write_one(
 
 /// The text of the document `old` with a value written at a path; `None` if nothing is written.
 fn written(
-    work: &JsonWorkBudget<'_>,
+    work: &JsonWorkBudget,
     old: Option<&[u8]>,
     path: &JsonPath,
     value: ParsedJson,
@@ -205,7 +205,7 @@ fn written(
 }
 
 /// JSON Merge Patch (RFC 7396): a member of the patch that is null removes the target's member.
-fn apply_patch(work: &JsonWorkBudget<'_>, target: &mut Json, patch: Json) -> TypeResult {
+fn apply_patch(work: &JsonWorkBudget, target: &mut Json, patch: Json) -> TypeResult {
     let Json::Object(patch) = patch else {
         *target = patch;
         return Ok(());

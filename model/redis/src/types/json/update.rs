@@ -23,18 +23,18 @@ pub(super) struct JsonUpdateResult<T> {
 
 /// As [`update_if`], with the path in the second argument, if each answer is a change.
 pub(super) fn update<T>(
-    call: &mut CommandCall<'_, '_>,
-    change: impl FnMut(&JsonWorkBudget<'_>, &mut Json) -> TypeResult<Option<T>>,
+    call: &mut CommandCall,
+    change: impl FnMut(&JsonWorkBudget, &mut Json) -> TypeResult<Option<T>>,
 ) -> TypeResult<JsonUpdateResult<T>> {
     update_if(call, super::path_at(call.args, 2), |_| true, change)
 }
 
 /// Applies `change` to each match in the document of the first key. Saves the document if one of the answers `is_change`.
 pub(super) fn update_if<T>(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     path: &[u8],
     is_change: fn(&T) -> bool,
-    mut change: impl FnMut(&JsonWorkBudget<'_>, &mut Json) -> TypeResult<Option<T>>,
+    mut change: impl FnMut(&JsonWorkBudget, &mut Json) -> TypeResult<Option<T>>,
 ) -> TypeResult<JsonUpdateResult<T>> {
     let stored = call.document(1)?.ok_or(NO_KEY)?;
     let work = JsonWorkBudget::of(call.txn);

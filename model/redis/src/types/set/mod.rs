@@ -25,12 +25,12 @@ pub(crate) const INTEGERS_MAX: usize = 512;
 pub(crate) const SMALL_ENTRIES_MAX: usize = 128;
 pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
-fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
+fn open(call: &mut CommandCall) -> Result<Option<Collection>, CommandError> {
     call.open_at(1, ValueKind::Set)
 }
 
 /// Adds a member; returns whether it is new.
-pub(crate) fn add(call: &mut CommandCall<'_, '_>, set: &mut Collection, member: &[u8]) -> bool {
+pub(crate) fn add(call: &mut CommandCall, set: &mut Collection, member: &[u8]) -> bool {
     let new = set.put_member(call, member, &[]);
     if new {
         let size = set.len();
@@ -50,7 +50,7 @@ pub(crate) fn add(call: &mut CommandCall<'_, '_>, set: &mut Collection, member: 
 }
 
 /// `SADD key member …`: returns how many members are new.
-pub(crate) fn sadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn sadd(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let mut set = call.open_or_create(&key, ValueKind::Set)?;
     let mut new = 0;
@@ -64,14 +64,14 @@ pub(crate) fn sadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SISMEMBER key member`.
-pub(crate) fn sismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn sismember(call: &mut CommandCall) -> CommandResult {
     let set = open(call)?;
     let found = set.is_some_and(|set| set.member(&*call.txn, &call.args[2]).is_some());
     Ok(reply::int(i64::from(found)))
 }
 
 /// `SMISMEMBER key member …`.
-pub(crate) fn smismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn smismember(call: &mut CommandCall) -> CommandResult {
     let set = open(call)?;
     let value = |member: &Bytes| set.as_ref()?.member(&*call.txn, member);
     let found = call.args[2..]
@@ -81,7 +81,7 @@ pub(crate) fn smismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SMEMBERS key`.
-pub(crate) fn smembers(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn smembers(call: &mut CommandCall) -> CommandResult {
     let set = open(call)?;
     let mut reply = ReplyWriter::new(call.protocol);
     reply.set(set.as_ref().map_or(0, Collection::len));
@@ -99,7 +99,7 @@ pub(crate) fn smembers(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SMOVE source destination member`: 1 if it was in the source.
-pub(crate) fn smove(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn smove(call: &mut CommandCall) -> CommandResult {
     let (from, to) = (call.key(1), call.key(2));
     let member = &call.args[3];
     // If the source does not exist, the command does not look at the destination.
@@ -126,7 +126,7 @@ pub(crate) fn smove(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SPOP key [count]`: removes and answers random members.
-pub(crate) fn spop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn spop(call: &mut CommandCall) -> CommandResult {
     let mut random = Random::new(call.context.seed);
     let count = match &call.args[2..] {
         [] => None,
@@ -167,7 +167,7 @@ pub(crate) fn spop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SRANDMEMBER key [count]`: a negative count may answer a member repeatedly.
-pub(crate) fn srandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn srandmember(call: &mut CommandCall) -> CommandResult {
     let mut random = Random::new(call.context.seed);
     let count = match &call.args[2..] {
         [] => None,

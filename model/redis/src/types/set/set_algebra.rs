@@ -27,7 +27,7 @@ pub(crate) enum SetOperation {
 }
 
 /// `SINTER key …`, `SUNION key …`, `SDIFF key …`.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>, operation: SetOperation) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall, operation: SetOperation) -> CommandResult {
     let sets = open_all(call, 1..call.args.len())?;
     let found = combine(call, operation, &sets, usize::MAX);
     let mut reply = ReplyWriter::new(call.protocol);
@@ -39,7 +39,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>, operation: SetOperation) 
 }
 
 /// The same with `STORE`: returns how many members the destination then has.
-pub(crate) fn store(call: &mut CommandCall<'_, '_>, operation: SetOperation) -> CommandResult {
+pub(crate) fn store(call: &mut CommandCall, operation: SetOperation) -> CommandResult {
     let sets = open_all(call, 2..call.args.len())?;
     let found = combine(call, operation, &sets, usize::MAX);
     let destination = call.key(1);
@@ -53,7 +53,7 @@ pub(crate) fn store(call: &mut CommandCall<'_, '_>, operation: SetOperation) -> 
 }
 
 /// `SINTERCARD numkeys key … [LIMIT limit]`.
-pub(crate) fn intercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn intercard(call: &mut CommandCall) -> CommandResult {
     let keys = bounded(&call.args[1], 1.., "ERR numkeys should be greater than 0")? as usize;
     let error = "ERR Number of keys can't be greater than number of args";
     let options = call.args.get(2 + keys..).ok_or(CommandError::Of(error))?;
@@ -73,7 +73,7 @@ pub(crate) fn intercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn open_all(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     indexes: std::ops::Range<usize>,
 ) -> Result<Vec<Option<Collection>>, CommandError> {
     indexes
@@ -113,7 +113,7 @@ impl<'a> MemberLookup<'a> {
 /// The members of the result. If the sets are small, they are in Redis's order: the order in which
 /// they are met, or ascending if all are integers.
 fn combine(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     operation: SetOperation,
     sets: &[Option<Collection>],
     limit: usize,

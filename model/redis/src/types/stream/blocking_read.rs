@@ -126,7 +126,7 @@ pub fn delivery_error(args: &[Bytes], key: usize, count: usize, found: &[u8]) ->
 }
 
 /// `\0ENDS record-key …`.
-pub(crate) fn ends(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn ends(call: &mut CommandCall) -> CommandResult {
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(call.args.len() - 1);
     for key in &call.args[1..] {
@@ -139,7 +139,7 @@ pub(crate) fn ends(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `\0FOLLOW group (record-key id) …`.
-pub(crate) fn follow(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn follow(call: &mut CommandCall) -> CommandResult {
     let [_, _, _, group, streams @ ..] = call.args else {
         return Ok(reply::int(1));
     };

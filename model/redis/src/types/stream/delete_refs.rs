@@ -64,14 +64,14 @@ impl ReferencingGroups {
     }
 
     /// Removes the entry from all groups.
-    pub fn forget(&mut self, call: &mut CommandCall<'_, '_>, id: StreamId) {
+    pub fn forget(&mut self, call: &mut CommandCall, id: StreamId) {
         for index in 0..self.all.len() {
             self.acknowledge(call, index, id);
         }
     }
 
     /// Removes the entry from one group; returns whether it was pending there.
-    fn acknowledge(&mut self, call: &mut CommandCall<'_, '_>, index: usize, id: StreamId) -> bool {
+    fn acknowledge(&mut self, call: &mut CommandCall, index: usize, id: StreamId) -> bool {
         let group = &mut self.all[index];
         let Some(pending) = group.pending_at(&*call.txn, id) else {
             return false;
@@ -81,7 +81,7 @@ impl ReferencingGroups {
         true
     }
 
-    pub fn save(&mut self, call: &mut CommandCall<'_, '_>) {
+    pub fn save(&mut self, call: &mut CommandCall) {
         for (group, changed) in self.all.iter_mut().zip(&self.changed) {
             if *changed {
                 group.save(call);
@@ -119,7 +119,7 @@ fn options(args: &[Bytes]) -> Result<(PendingRefPolicy, &[Bytes]), CommandError>
 }
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS count id …`: for each id whether the entry was removed.
-pub(crate) fn xdelex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xdelex(call: &mut CommandCall) -> CommandResult {
     let stream = call.stream_at(1)?;
     let (refs, ids) = options(&call.args[2..])?;
     let Some(stream) = stream else {
@@ -130,7 +130,7 @@ pub(crate) fn xdelex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id …`: for each id whether the entry was acknowledged, and
 /// removed.
-pub(crate) fn xackdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xackdel(call: &mut CommandCall) -> CommandResult {
     let stream = call.stream_at(1)?;
     let (refs, ids) = options(&call.args[3..])?;
     let exists = |stream: &RedisStream| stream.group(&*call.txn, &call.args[2]).is_some();
@@ -141,13 +141,13 @@ pub(crate) fn xackdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     remove(call, stream, refs, ids, Some(group))
 }
 
-fn all_missing(call: &CommandCall<'_, '_>, count: usize) -> Bytes {
+fn all_missing(call: &CommandCall, count: usize) -> Bytes {
     reply::array_of(call.protocol, 0..count, |reply, _| reply.int(MISSING))
 }
 
 /// Removes entries. If a group is named, only those that are pending there, and it has them no longer.
 fn remove(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     mut stream: RedisStream,
     refs: PendingRefPolicy,
     ids: &[Bytes],

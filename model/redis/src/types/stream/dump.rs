@@ -243,7 +243,7 @@ struct RdbConsumer {
 }
 
 /// Reads the stream after the type byte `kind`.
-pub(crate) fn read(kind: u8, reader: &mut RdbReader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
+pub(crate) fn read(kind: u8, reader: &mut RdbReader, emit: ContentSink<'_>) -> RdbResult<()> {
     let (mut saved, mut length) = (RdbStream::default(), 0);
     for _ in 0..reader.length()? {
         let first = id_of(&reader.text()?)?;
@@ -293,7 +293,7 @@ fn id_of(bytes: &[u8]) -> RdbResult<StreamId> {
     bytes.try_into().map(StreamId::of_bytes).map_err(|_| BAD)
 }
 
-fn read_id(reader: &mut RdbReader<'_>) -> RdbResult<StreamId> {
+fn read_id(reader: &mut RdbReader) -> RdbResult<StreamId> {
     Ok(StreamId {
         ms: reader.number()?,
         seq: reader.number()?,
@@ -391,7 +391,7 @@ impl RdbStream {
     }
 
     /// Adds it to a stream that has only the entries of earlier chunks, and saves that stream.
-    pub fn store(self, call: &mut CommandCall<'_, '_>, mut stream: RedisStream) -> RdbResult<()> {
+    pub fn store(self, call: &mut CommandCall, mut stream: RedisStream) -> RdbResult<()> {
         self.producers.store(call, &mut stream);
         if stream.length == 0 {
             stream.first = self.entries.first().map_or(StreamId::ZERO, |(id, _)| *id);
@@ -414,7 +414,7 @@ impl RdbStream {
 /// consumers, so it is held whole: 40 bytes for each.
 fn read_group(
     kind: u8,
-    reader: &mut RdbReader<'_>,
+    reader: &mut RdbReader,
     emit: &mut dyn FnMut(RdbConsumerGroup) -> RdbResult<()>,
 ) -> RdbResult<RdbConsumerGroup> {
     let (name, last) = (reader.text()?, read_id(reader)?);
@@ -430,7 +430,7 @@ fn read_group(
         pending.push((id, Some((reader.time()?, reader.number()?))));
     }
     pending.sort_unstable_by_key(|(id, _)| *id);
-    let mut take_pending = |reader: &mut RdbReader<'_>| -> RdbResult<_> {
+    let mut take_pending = |reader: &mut RdbReader| -> RdbResult<_> {
         let id = id_of(&reader.take(ID_BYTES)?)?;
         let at = pending.binary_search_by_key(&id, |(id, _)| *id);
         let state = at.ok().and_then(|at| pending[at].1.take());
@@ -487,7 +487,7 @@ fn read_group(
 
 impl RdbConsumerGroup {
     /// A new group gets the number of the stream's groups.
-    fn store(self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) -> RdbResult<()> {
+    fn store(self, call: &mut CommandCall, stream: &RedisStream) -> RdbResult<()> {
         let mut group = if self.is_continued {
             stream.group(&*call.txn, &self.name).ok_or(BAD)?
         } else {

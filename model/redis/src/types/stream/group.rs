@@ -250,7 +250,7 @@ impl ConsumerGroup {
 
     /// A group without consumers, whose number is new in the stream. It is not saved yet.
     pub fn begin(
-        call: &mut CommandCall<'_, '_>,
+        call: &mut CommandCall,
         stream: &RedisStream,
         name: Bytes,
         number: u64,
@@ -396,7 +396,7 @@ impl ConsumerGroup {
     /// Gives an entry to its new owner. A consumer must exist. `before` is what was known about the entry: `None` if it was not pending.
     pub fn give(
         &mut self,
-        call: &mut CommandCall<'_, '_>,
+        call: &mut CommandCall,
         id: StreamId,
         before: Option<&PendingEntry>,
         now: &PendingEntry,
@@ -431,7 +431,7 @@ impl ConsumerGroup {
     /// Makes an entry the last of the released ones. `before` is as for [`give`](Self::give).
     pub fn release(
         &mut self,
-        call: &mut CommandCall<'_, '_>,
+        call: &mut CommandCall,
         id: StreamId,
         before: Option<&PendingEntry>,
         deliveries: u64,
@@ -447,14 +447,14 @@ impl ConsumerGroup {
     }
 
     /// Removes a pending entry.
-    pub fn take(&mut self, call: &mut CommandCall<'_, '_>, id: StreamId, before: &PendingEntry) {
+    pub fn take(&mut self, call: &mut CommandCall, id: StreamId, before: &PendingEntry) {
         self.disown(call, id, &before.owner);
         call.txn.delete(self.pending_key(id));
         self.pending -= 1;
         self.is_first_gone |= id == self.first;
     }
 
-    fn disown(&mut self, call: &mut CommandCall<'_, '_>, id: StreamId, owner: &PendingOwner) {
+    fn disown(&mut self, call: &mut CommandCall, id: StreamId, owner: &PendingOwner) {
         let PendingOwner::Consumer(consumer) = owner else {
             self.released -= 1;
             return;
@@ -467,7 +467,7 @@ impl ConsumerGroup {
     }
 
     /// Removes a consumer with its pending entries; returns their number.
-    fn remove_consumer(&mut self, call: &mut CommandCall<'_, '_>, name: &Bytes) -> u64 {
+    fn remove_consumer(&mut self, call: &mut CommandCall, name: &Bytes) -> u64 {
         let ids = self.owned_from(&*call.txn, name, StreamId::ALL, u64::MAX);
         for id in &ids {
             call.txn.delete(self.owned_key(name, *id));
@@ -486,7 +486,7 @@ impl ConsumerGroup {
     }
 
     /// Writes the group, and the consumers that the command has used.
-    pub fn save(&mut self, call: &mut CommandCall<'_, '_>) {
+    pub fn save(&mut self, call: &mut CommandCall) {
         if self.pending == 0 {
             (self.first, self.top) = (StreamId::ZERO, StreamId::ZERO);
         } else if self.is_first_gone {
@@ -538,7 +538,7 @@ impl RedisStream {
 }
 
 /// The error for a group that does not exist. The key and the group are the first arguments.
-pub(super) fn no_group(call: &CommandCall<'_, '_>) -> CommandError {
+pub(super) fn no_group(call: &CommandCall) -> CommandError {
     let (key, group) = (printable(&call.args[1]), printable(&call.args[2]));
     CommandError::Text(format!(
         "NOGROUP No such key '{key}' or consumer group '{group}'"
@@ -546,7 +546,7 @@ pub(super) fn no_group(call: &CommandCall<'_, '_>) -> CommandError {
 }
 
 /// As [`no_group`], for subcommands: the key and the group are their first arguments.
-pub(super) fn no_such_group(call: &CommandCall<'_, '_>) -> CommandError {
+pub(super) fn no_such_group(call: &CommandCall) -> CommandError {
     let (key, group) = (printable(&call.args[2]), printable(&call.args[3]));
     CommandError::Text(format!(
         "NOGROUP No such consumer group '{group}' for key name '{key}'"
@@ -580,7 +580,7 @@ const HELP: &[&str] = &[
 ];
 
 /// `XGROUP CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group …`, `XGROUP HELP`.
-pub(crate) fn xgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xgroup(call: &mut CommandCall) -> CommandResult {
     let action = match &call.args[1].to_ascii_lowercase()[..] {
         b"create" => XgroupSubcommand::Create,
         b"setid" => XgroupSubcommand::SetId,
@@ -682,7 +682,7 @@ fn options(args: &[Bytes], action: XgroupSubcommand) -> Result<(bool, Option<u64
 }
 
 /// The entry after which a group begins.
-fn start(call: &CommandCall<'_, '_>, stream: &RedisStream) -> Result<StreamId, CommandError> {
+fn start(call: &CommandCall, stream: &RedisStream) -> Result<StreamId, CommandError> {
     match &call.args[4][..] {
         b"$" => Ok(stream.last),
         text if call.args[1].eq_ignore_ascii_case(b"setid") => StreamId::parse_bound(text, 0),

@@ -30,7 +30,7 @@ const HELP: &[&str] = &[
 const COUNT_DEFAULT: u64 = 10;
 
 /// `XINFO STREAM key [FULL [COUNT count]]`, `XINFO GROUPS key`, `XINFO CONSUMERS key group`, `XINFO HELP`.
-pub(crate) fn xinfo(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xinfo(call: &mut CommandCall) -> CommandResult {
     let name = call.args[1].to_ascii_lowercase();
     if name == b"help" {
         return Ok(reply::lines(call.protocol, HELP));
@@ -49,7 +49,7 @@ pub(crate) fn xinfo(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// How many entries `FULL` lists; `None` if it is not given.
-fn full(call: &CommandCall<'_, '_>) -> Result<Option<u64>, CommandError> {
+fn full(call: &CommandCall) -> Result<Option<u64>, CommandError> {
     let is = |at: usize, name: &[u8]| call.args[at].eq_ignore_ascii_case(name);
     match call.args.len() {
         3 => Ok(None),
@@ -60,7 +60,7 @@ fn full(call: &CommandCall<'_, '_>) -> Result<Option<u64>, CommandError> {
 }
 
 /// The fields that both forms of `XINFO STREAM` begin with.
-fn begin(reply: &mut ReplyWriter, call: &CommandCall<'_, '_>, stream: &RedisStream, fields: usize) {
+fn begin(reply: &mut ReplyWriter, call: &CommandCall, stream: &RedisStream, fields: usize) {
     // Clients that were written for Redis 7 may refuse a field that they don't know.
     let has_producers = stream.idempotence.is_used();
     reply.map(fields + 6 * usize::from(has_producers));
@@ -85,7 +85,7 @@ fn push_known(reply: &mut ReplyWriter, name: &[u8], number: Option<i64>) {
     };
 }
 
-fn summary(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
+fn summary(call: &CommandCall, stream: &RedisStream) -> CommandResult {
     let mut reply = ReplyWriter::new(call.protocol);
     begin(&mut reply, call, stream, 10);
     reply.bulk(b"groups").int(stream.groups as i64);
@@ -102,7 +102,7 @@ fn summary(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
     Ok(reply.finish())
 }
 
-fn groups(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
+fn groups(call: &CommandCall, stream: &RedisStream) -> CommandResult {
     let groups = stream.all_groups(&*call.txn);
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(groups.len());
@@ -115,7 +115,7 @@ fn groups(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
     Ok(reply.finish())
 }
 
-fn consumers(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
+fn consumers(call: &CommandCall, stream: &RedisStream) -> CommandResult {
     let group = stream.group(&*call.txn, &call.args[3]);
     let group = group.ok_or_else(|| no_such_group(call))?;
     let consumers = group.all_consumers(&*call.txn);
@@ -133,7 +133,7 @@ fn consumers(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult 
     Ok(reply.finish())
 }
 
-fn everything(call: &CommandCall<'_, '_>, stream: &RedisStream, limit: u64) -> CommandResult {
+fn everything(call: &CommandCall, stream: &RedisStream, limit: u64) -> CommandResult {
     let view = &*call.txn;
     let mut reply = ReplyWriter::new(call.protocol);
     begin(&mut reply, call, stream, 9);

@@ -248,7 +248,7 @@ impl RedisStream {
     }
 
     /// Writes all its records again under another key, with a version that is new there.
-    pub fn copy_to(self, call: &mut CommandCall<'_, '_>, to: &Bytes) {
+    pub fn copy_to(self, call: &mut CommandCall, to: &Bytes) {
         let (key, version) = (to.clone(), call.fresh_version());
         let prefix = keys::version_prefix(to, version);
         let mut records = Vec::new();

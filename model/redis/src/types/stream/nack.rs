@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 /// `XNACK key group SILENT | FAIL | FATAL IDS count id … [RETRYCOUNT count] [FORCE]`: how many entries were released.
 ///
 /// `SILENT` takes back the last delivery, `FAIL` keeps the count of deliveries, and `FATAL` sets it to the greatest number.
-pub(crate) fn xnack(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xnack(call: &mut CommandCall) -> CommandResult {
     let (stream, mut group) = open(call)?;
     let counted: fn(u64) -> u64 = match &call.args[3].to_ascii_lowercase()[..] {
         b"silent" => |deliveries| deliveries.saturating_sub(1),
@@ -81,7 +81,7 @@ impl<'a> XnackOptions<'a> {
 /// Delivers at most `limit` pending entries that have been idle for `idle_ms`, to the consumer `name`. Deleted entries stay as
 /// they are. The caller saves the group.
 pub(super) fn claim_idle(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     stream: &RedisStream,
     group: &mut ConsumerGroup,
     name: &Bytes,

@@ -23,9 +23,7 @@ const PAGE: u64 = 1000;
 const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
 
 /// The stream and the group that the first arguments name.
-pub(super) fn open(
-    call: &mut CommandCall<'_, '_>,
-) -> Result<(RedisStream, ConsumerGroup), CommandError> {
+pub(super) fn open(call: &mut CommandCall) -> Result<(RedisStream, ConsumerGroup), CommandError> {
     let stream = call.stream_at(1)?;
     let found = stream.and_then(|stream| {
         let group = stream.group(&*call.txn, &call.args[2])?;
@@ -35,7 +33,7 @@ pub(super) fn open(
 }
 
 /// `XPENDING key group [[IDLE min-idle] start end count [consumer]]`.
-pub(crate) fn xpending(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xpending(call: &mut CommandCall) -> CommandResult {
     let argc = call.args.len();
     if argc == 3 {
         return summary(call);
@@ -92,7 +90,7 @@ pub(crate) fn xpending(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `XPENDING key group`: how many entries are pending, the first and last of them, and how many each consumer has.
-fn summary(call: &mut CommandCall<'_, '_>) -> CommandResult {
+fn summary(call: &mut CommandCall) -> CommandResult {
     let (_, group) = open(call)?;
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(4).int(group.pending as i64);
@@ -157,7 +155,7 @@ impl ClaimOptions {
     /// Claims one entry and adds it to the reply.
     fn take(
         &self,
-        call: &mut CommandCall<'_, '_>,
+        call: &mut CommandCall,
         stream: &RedisStream,
         group: &mut ConsumerGroup,
         id: StreamId,
@@ -204,7 +202,7 @@ impl ClaimOptions {
 }
 
 /// `XCLAIM key group consumer min-idle id … [IDLE ms] [TIME ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`.
-pub(crate) fn xclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xclaim(call: &mut CommandCall) -> CommandResult {
     let (stream, mut group) = open(call)?;
     let now_ms = call.context.now_ms;
     let error = "ERR Invalid min-idle-time argument for XCLAIM";
@@ -254,7 +252,7 @@ pub(crate) fn xclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`: where to continue, what was claimed, and the ids
 /// of pending entries that were deleted.
-pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xautoclaim(call: &mut CommandCall) -> CommandResult {
     let error = "ERR Invalid min-idle-time argument for XAUTOCLAIM";
     let mut claim = ClaimOptions::new(&call.args[4], error)?;
     let from = StreamId::parse_start(&call.args[5])?;
@@ -304,7 +302,7 @@ pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn first_pending(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     group: &ConsumerGroup,
     from: StreamId,
     most: u64,

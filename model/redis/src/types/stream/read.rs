@@ -12,13 +12,13 @@ use rangekv_model::eval::View;
 use std::ops::{Range, RangeInclusive};
 
 /// `XLEN key`.
-pub(crate) fn xlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xlen(call: &mut CommandCall) -> CommandResult {
     let length = call.stream_at(1)?.map_or(0, |stream| stream.length);
     Ok(reply::int(length as i64))
 }
 
 /// `XRANGE key start end [COUNT count]`, and `XREVRANGE key end start [COUNT count]`.
-pub(crate) fn xrange(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandResult {
+pub(crate) fn xrange(call: &mut CommandCall, reverse: bool) -> CommandResult {
     let (from, to) = if reverse { (3, 2) } else { (2, 3) };
     let from = StreamId::parse_start(&call.args[from])?;
     let to = StreamId::parse_end(&call.args[to])?;
@@ -50,7 +50,7 @@ pub(super) struct StreamReplyEntries {
 }
 
 impl StreamReplyEntries {
-    pub fn new(call: &CommandCall<'_, '_>) -> StreamReplyEntries {
+    pub fn new(call: &CommandCall) -> StreamReplyEntries {
         StreamReplyEntries {
             entries: ReplyWriter::new(call.protocol),
             count: 0,
@@ -228,7 +228,7 @@ pub(super) fn keys_at(args: &[Bytes]) -> Option<usize> {
 
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key … id …`: the entries after each id; a null if there are none.
 /// The id `+` asks for the last entry.
-pub(crate) fn xread(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xread(call: &mut CommandCall) -> CommandResult {
     let reading = XreadArgs::parse(call.args)?;
     let count = reading.keys.len();
     let mut streams = Vec::with_capacity(count);

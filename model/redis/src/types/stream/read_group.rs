@@ -52,7 +52,7 @@ pub(super) fn no_group_to_read(key: &[u8], group: &[u8]) -> CommandError {
 }
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [CLAIM min-idle] [NOACK] STREAMS key … id …`.
-pub(crate) fn xreadgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xreadgroup(call: &mut CommandCall) -> CommandResult {
     let reading = XreadArgs::parse(call.args)?;
     let (name, consumer) = reading.group.ok_or(CommandError::Syntax)?;
     let count = reading.keys.len();
@@ -86,7 +86,7 @@ pub(crate) fn xreadgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Notes that a consumer has asked; returns whether that has to be written.
-pub(super) fn see(call: &mut CommandCall<'_, '_>, group: &mut ConsumerGroup, name: &Bytes) -> bool {
+pub(super) fn see(call: &mut CommandCall, group: &mut ConsumerGroup, name: &Bytes) -> bool {
     let now_ms = call.context.now_ms;
     if group.add_consumer(&*call.txn, name, now_ms) {
         let event = "xgroup-createconsumer";
@@ -103,7 +103,7 @@ pub(super) fn see(call: &mut CommandCall<'_, '_>, group: &mut ConsumerGroup, nam
 
 /// Delivers new entries, and before them those that `CLAIM` asks for.
 fn deliver(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     stream: &RedisStream,
     group: &mut ConsumerGroup,
     name: &Bytes,
@@ -163,7 +163,7 @@ fn deliver(
 
 /// Delivers the consumer's pending entries once more.
 fn repeat(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     stream: &RedisStream,
     group: &mut ConsumerGroup,
     name: &Bytes,
@@ -240,7 +240,7 @@ impl RedisStream {
 }
 
 /// `XACK key group id …`: how many of the entries were pending.
-pub(crate) fn xack(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xack(call: &mut CommandCall) -> CommandResult {
     let Some(stream) = call.stream_at(1)? else {
         return Ok(reply::int(0));
     };

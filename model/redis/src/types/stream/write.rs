@@ -160,7 +160,7 @@ fn parse_idempotent<'a>(
 
 /// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMP producer id | IDMPAUTO producer]
 /// [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value …`: the entry's id.
-pub(crate) fn xadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xadd(call: &mut CommandCall) -> CommandResult {
     let options = XaddOptions::parse(call.args, true)?;
     let are_pairs = |fields: &[Bytes]| !fields.is_empty() && fields.len().is_multiple_of(2);
     let Some((wanted, fields)) = options.id.filter(|(_, fields)| are_pairs(fields)) else {
@@ -228,7 +228,7 @@ fn new_id(stream: &RedisStream, wanted: XaddId, now_ms: u64) -> Result<StreamId,
 }
 
 /// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`: how many entries were removed.
-pub(crate) fn xtrim(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xtrim(call: &mut CommandCall) -> CommandResult {
     let options = XaddOptions::parse(call.args, false)?;
     let trim = options.trim.ok_or(CommandError::Of(
         "ERR syntax error, XTRIM must be called with a trimming strategy",
@@ -245,7 +245,7 @@ pub(crate) fn xtrim(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Removes the first entries; returns how many. The caller saves the stream.
-fn remove_old(call: &mut CommandCall<'_, '_>, stream: &mut RedisStream, trim: TrimOptions) -> u64 {
+fn remove_old(call: &mut CommandCall, stream: &mut RedisStream, trim: TrimOptions) -> u64 {
     let (below, old) = match trim.keep {
         TrimStrategy::Last(keep) => (None, stream.length.saturating_sub(keep)),
         TrimStrategy::From(id) if id <= stream.first => return 0,
@@ -274,7 +274,7 @@ fn remove_old(call: &mut CommandCall<'_, '_>, stream: &mut RedisStream, trim: Tr
 
 /// As [`remove_old`], if the groups' references matter: looks at each entry before `below`, and removes at most so many.
 fn remove_each(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     stream: &mut RedisStream,
     trim: TrimOptions,
     below: Option<StreamId>,
@@ -325,7 +325,7 @@ fn from_end(view: &dyn View, stream: &RedisStream, kept: u64) -> StreamId {
 /// Finds entries before `below`, at most so many, and deletes their records if they are few. If `by_nodes`, a part of a node is
 /// left, unless it is the last one. Returns their number, and the first id that stays; 0-0 if none does.
 fn delete_first(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     stream: &RedisStream,
     below: Option<StreamId>,
     most: u64,
@@ -359,7 +359,7 @@ fn delete_first(
 }
 
 /// `XDEL key id …`: how many entries there were.
-pub(crate) fn xdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xdel(call: &mut CommandCall) -> CommandResult {
     let Some(mut stream) = call.stream_at(1)? else {
         return Ok(reply::int(0));
     };
@@ -378,11 +378,7 @@ pub(crate) fn xdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Deletes an entry; returns whether there was one. The caller [settles](RedisStream::settle_first) the stream.
-pub(super) fn delete(
-    call: &mut CommandCall<'_, '_>,
-    stream: &mut RedisStream,
-    id: StreamId,
-) -> bool {
+pub(super) fn delete(call: &mut CommandCall, stream: &mut RedisStream, id: StreamId) -> bool {
     let exists = stream.entry(&*call.txn, id).is_some();
     if exists {
         call.txn.delete(stream.entry_key(id));
@@ -393,7 +389,7 @@ pub(super) fn delete(
 }
 
 /// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`.
-pub(crate) fn xsetid(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xsetid(call: &mut CommandCall) -> CommandResult {
     let last = StreamId::parse(&call.args[2], 0)?;
     let (mut added, mut max_deleted) = (None, None);
     for option in call.args[3..].chunks(2) {
@@ -445,7 +441,7 @@ pub(crate) fn xsetid(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Removes what trims have left of entries after `last`. New entries may come to lie before it.
-fn remove_garbage(call: &mut CommandCall<'_, '_>, stream: &RedisStream, last: StreamId) {
+fn remove_garbage(call: &mut CommandCall, stream: &RedisStream, last: StreamId) {
     let (start, end) = (stream.entry_key(last), stream.sub_key(keys::GROUPS, &[]));
     let mut doomed = Vec::new();
     call.txn.scan(&start, &end, &mut |key, _| {

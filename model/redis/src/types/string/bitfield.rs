@@ -95,7 +95,7 @@ impl BitfieldType {
     }
 }
 
-fn parse(call: &CommandCall<'_, '_>) -> Result<Vec<BitfieldSubcommand>, CommandError> {
+fn parse(call: &CommandCall) -> Result<Vec<BitfieldSubcommand>, CommandError> {
     let mut subcommands = Vec::new();
     let mut overflow = BitfieldOverflow::Wrap;
     let mut rest = &call.args[2..];
@@ -163,7 +163,7 @@ pub(crate) fn only_gets(args: &[Bytes]) -> bool {
 }
 
 /// `BITFIELD key [GET type offset | [OVERFLOW …] SET type offset value | INCRBY …] …`, `BITFIELD_RO key [GET type offset] …`.
-pub(crate) fn bitfield(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandResult {
+pub(crate) fn bitfield(call: &mut CommandCall, readonly: bool) -> CommandResult {
     let subcommands = parse(call)?;
     let writes = |it: &&BitfieldSubcommand| it.action != BitfieldAction::Get;
     let last_bit = |it: &BitfieldSubcommand| it.offset + u64::from(it.width.bits) - 1;

@@ -30,7 +30,7 @@ pub(crate) fn parse_offset(text: &[u8], times: i64) -> Result<u64, CommandError>
 }
 
 /// `SETBIT key offset value`: the old bit.
-pub(crate) fn setbit(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn setbit(call: &mut CommandCall) -> CommandResult {
     let offset = parse_offset(&call.args[2], 1)?;
     let error = "ERR bit is not an integer or out of range";
     let on = bounded(&call.args[3], 0..=1, error)? as u8;
@@ -53,7 +53,7 @@ pub(crate) fn setbit(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `GETBIT key offset`: 0 beyond the end.
-pub(crate) fn getbit(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn getbit(call: &mut CommandCall) -> CommandResult {
     let offset = parse_offset(&call.args[2], 1)?;
     let key = call.key(1);
     let (at, mut bit) = (offset >> 3, 0);
@@ -87,7 +87,7 @@ fn mask(at: u64, from: u64, to: u64) -> u8 {
 }
 
 /// `BITCOUNT key [start [end [BYTE | BIT]]]`. Only Valkey takes a start without an end.
-pub(crate) fn bitcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn bitcount(call: &mut CommandCall) -> CommandResult {
     let range = match &call.args[2..] {
         [] => None,
         [start] => Some((integer(start)?, -1, false)),
@@ -123,7 +123,7 @@ pub(crate) fn bitcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`: the first such bit, or -1. The string counts as
 /// followed by zeros, unless an end is given.
-pub(crate) fn bitpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn bitpos(call: &mut CommandCall) -> CommandResult {
     let wanted = match integer(&call.args[2])? {
         0 => false,
         1 => true,
@@ -244,7 +244,7 @@ impl BitopOperator {
 }
 
 /// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key …`: the length of the result.
-pub(crate) fn bitop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn bitop(call: &mut CommandCall) -> CommandResult {
     let operation = BitopOperator::parse(&call.args[1], call.args.len() - 3)?;
     let keys: Vec<Bytes> = (3..call.args.len()).map(|at| call.key(at)).collect();
     let mut sources = Vec::with_capacity(keys.len());
@@ -296,12 +296,7 @@ const BITOP_STEP_BYTES: usize = 512 * CHUNK_BYTES;
 /// Chunks of a string by their offsets. Bytes that no chunk covers are zeros.
 type Chunks = BTreeMap<u64, Vec<u8>>;
 
-fn chunks(
-    call: &CommandCall<'_, '_>,
-    source: &Option<StoredString<'_>>,
-    from: u64,
-    to: u64,
-) -> Chunks {
+fn chunks(call: &CommandCall, source: &Option<StoredString<'_>>, from: u64, to: u64) -> Chunks {
     let mut chunks = Chunks::new();
     if let Some(text) = source {
         text.visit(&*call.txn, from, to, &mut |at, bytes| {

@@ -73,7 +73,7 @@ impl ValueCondition {
 }
 
 /// `DIGEST key`.
-pub(crate) fn digest(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn digest(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     Ok(match call.read_string(&key)? {
         Some(text) => reply::bulk(digest_of(call.txn, &text).as_bytes()),
@@ -82,7 +82,7 @@ pub(crate) fn digest(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`: 1 if the key was deleted.
-pub(crate) fn delex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn delex(call: &mut CommandCall) -> CommandResult {
     let (name, other) = match call.args {
         [_, _] => return keyspace::del(call),
         [_, _, name, other] => (name, other),
@@ -104,14 +104,14 @@ pub(crate) fn delex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `DELIFEQ key value`, of Valkey: 1 if the key was deleted.
-pub(crate) fn delifeq(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn delifeq(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let text = call.read_string(&key)?;
     let holds = ValueCondition::EQUAL.holds(call.txn, text.as_ref(), &call.args[2])?;
     Ok(delete_if(call, key, holds))
 }
 
-fn delete_if(call: &mut CommandCall<'_, '_>, key: Bytes, holds: bool) -> Bytes {
+fn delete_if(call: &mut CommandCall, key: Bytes, holds: bool) -> Bytes {
     if holds {
         call.delete_and_notify(key);
     }

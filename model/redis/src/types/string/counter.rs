@@ -11,7 +11,7 @@ use crate::number::{integer, parse_int};
 use crate::reply::{self, push_int};
 
 /// `INCR key` (`by` = 1), `DECR key` (`by` = -1).
-pub(crate) fn incr(call: &mut CommandCall<'_, '_>, by: i64) -> CommandResult {
+pub(crate) fn incr(call: &mut CommandCall, by: i64) -> CommandResult {
     let key = call.key(1);
     let text = call.read_string(&key)?;
     let (before, expires_at_ms) = match &text {
@@ -28,13 +28,13 @@ pub(crate) fn incr(call: &mut CommandCall<'_, '_>, by: i64) -> CommandResult {
 }
 
 /// `INCRBY key increment`.
-pub(crate) fn incrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn incrby(call: &mut CommandCall) -> CommandResult {
     let by = integer(&call.args[2])?;
     incr(call, by)
 }
 
 /// `DECRBY key decrement`.
-pub(crate) fn decrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn decrby(call: &mut CommandCall) -> CommandResult {
     let by = integer(&call.args[2])?;
     let by = by
         .checked_neg()
@@ -44,7 +44,7 @@ pub(crate) fn decrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `INCRBYFLOAT key increment`: the sum in plain decimal notation, at most 17 digits after
 /// the point.
-pub(crate) fn incrbyfloat(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn incrbyfloat(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let text = call.read_string(&key)?;
     let (before, expires_at_ms) = match &text {

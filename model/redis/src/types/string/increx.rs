@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 /// `INCREX key [BYINT n | BYFLOAT x] [LBOUND min] [UBOUND max] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]`:
 /// the new value, and what was added.
-pub(crate) fn increx(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn increx(call: &mut CommandCall) -> CommandResult {
     let options = IncrexOptions::parse(&call.args[2..])?;
     match options.by {
         None => add(call, &options, 1),
@@ -117,7 +117,7 @@ trait IncrexNumber: Copy + PartialOrd {
 }
 
 fn add<N: IncrexNumber>(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     options: &IncrexOptions<'_>,
     by: N,
 ) -> CommandResult {
@@ -157,7 +157,7 @@ fn add<N: IncrexNumber>(
     Ok(answer)
 }
 
-fn answer<N: IncrexNumber>(call: &CommandCall<'_, '_>, value: N, added: N) -> Bytes {
+fn answer<N: IncrexNumber>(call: &CommandCall, value: N, added: N) -> Bytes {
     let mut reply = ReplyWriter::new(call.protocol);
     value.add_to(reply.array(2));
     added.add_to(&mut reply);

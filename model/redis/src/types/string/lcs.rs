@@ -33,7 +33,7 @@ struct LcsOptions {
 }
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]` within one range.
-pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let (first, second) = (call.key(1), call.key(2));
     let not_strings = |_| CommandError::LcsNotStrings;
     let a = call.read_string(&first).map_err(not_strings)?;

@@ -52,7 +52,7 @@ fn span_of(start: i64, end: i64, length: u64) -> Option<(u64, u64)> {
 }
 
 /// `GET key`.
-pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn get(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let Some(value) = call.read(&key) else {
         return Ok(reply::nil(call.protocol));
@@ -66,13 +66,13 @@ pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// The reply of a write command that answers its key's string, and has found none.
-fn missed(call: &mut CommandCall<'_, '_>) -> Bytes {
+fn missed(call: &mut CommandCall) -> Bytes {
     call.notify(EventClasses::MISS, "keymiss", 1);
     reply::nil(call.protocol)
 }
 
 /// The string at a key that is about to be replaced.
-fn get_replaced(call: &mut CommandCall<'_, '_>, key: &Bytes) -> CommandResult {
+fn get_replaced(call: &mut CommandCall, key: &Bytes) -> CommandResult {
     let Some(text) = call.read_string(key)? else {
         return Ok(missed(call));
     };
@@ -81,7 +81,7 @@ fn get_replaced(call: &mut CommandCall<'_, '_>, key: &Bytes) -> CommandResult {
 }
 
 /// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ digest | IFDNE digest] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
-pub(crate) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn set(call: &mut CommandCall) -> CommandResult {
     if call.args.len() == 3 {
         put_string(call, call.key(1), (1, 2), None)?;
         return Ok(reply::ok());
@@ -112,7 +112,7 @@ pub(crate) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// Sets `key`, which the argument at `key_at` names, to the argument behind that one. The options' condition holds.
 fn put_with_options(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: Bytes,
     key_at: usize,
     options: &SetOptions<'_>,
@@ -130,7 +130,7 @@ fn put_with_options(
 
 /// Sets `key`, which the argument at `key_at` names, to the argument at `index`. If the expiry has already passed, this deletes the key.
 fn put_string(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: Bytes,
     (key_at, index): (usize, usize),
     expires_at_ms: Option<u64>,
@@ -153,7 +153,7 @@ fn put_string(
 }
 
 /// `SETNX key value`.
-pub(crate) fn setnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn setnx(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     if call.read(&key).is_some() {
         return Ok(reply::int(0));
@@ -163,7 +163,7 @@ pub(crate) fn setnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SETEX key seconds value`, `PSETEX key milliseconds value`.
-pub(crate) fn setex(call: &mut CommandCall<'_, '_>, unit: ExpiryUnit) -> CommandResult {
+pub(crate) fn setex(call: &mut CommandCall, unit: ExpiryUnit) -> CommandResult {
     let expiry = set_options::ExpiryOption {
         unit,
         origin: ExpiryOrigin::Now,
@@ -176,7 +176,7 @@ pub(crate) fn setex(call: &mut CommandCall<'_, '_>, unit: ExpiryUnit) -> Command
 }
 
 /// `GETSET key value`.
-pub(crate) fn getset(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn getset(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let before = get_replaced(call, &key)?;
     put_string(call, key, (1, 2), None)?;
@@ -184,7 +184,7 @@ pub(crate) fn getset(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `GETDEL key`.
-pub(crate) fn getdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn getdel(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let Some(text) = call.read_string(&key)? else {
         return Ok(missed(call));
@@ -197,7 +197,7 @@ pub(crate) fn getdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`. The options are checked before the key,
 /// the number of an expiry after it.
-pub(crate) fn getex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn getex(call: &mut CommandCall) -> CommandResult {
     let options = set_options::parse(SetCommandKind::GetEx, &call.args[2..])?;
     let key = call.key(1);
     let Some(text) = call.read_string(&key)? else {
@@ -217,7 +217,7 @@ pub(crate) fn getex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `MGET key …`: nil for a key that does not exist or holds something else.
-pub(crate) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn mget(call: &mut CommandCall) -> CommandResult {
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(call.args.len() - 1);
     let mut bytes = 0;
@@ -236,7 +236,7 @@ pub(crate) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `MSET key value …`: a key that is named twice gets its last value.
-pub(crate) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn mset(call: &mut CommandCall) -> CommandResult {
     check_pairs(call)?;
     for index in (1..call.args.len()).step_by(2) {
         put_string(call, call.key(index), (index, index + 1), None)?;
@@ -245,7 +245,7 @@ pub(crate) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `MSETNX key value …`: all or none.
-pub(crate) fn msetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn msetnx(call: &mut CommandCall) -> CommandResult {
     check_pairs(call)?;
     for index in (1..call.args.len()).step_by(2) {
         let key = call.key(index);
@@ -257,7 +257,7 @@ pub(crate) fn msetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(1))
 }
 
-fn check_pairs(call: &CommandCall<'_, '_>) -> Result<(), CommandError> {
+fn check_pairs(call: &CommandCall) -> Result<(), CommandError> {
     if call.args.len().is_multiple_of(2) {
         return Err(call.wrong_arity());
     }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 const PAIRS_AT: usize = 2;
 
 /// `MSETEX numkeys key value … [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: 1 if the keys were set.
-pub(crate) fn msetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn msetex(call: &mut CommandCall) -> CommandResult {
     let (end, options) = parse(call.args)?;
     let new_expiry = options.expiry.map(|e| expire::expiry_ms(call, &e));
     let new_expiry = new_expiry.transpose()?;

@@ -13,7 +13,7 @@ use crate::types::arguments::unsigned;
 use bytes::Bytes;
 
 /// `APPEND key value`: the new length.
-pub(crate) fn append(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn append(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let addition = &call.args[2];
     let Some(text) = call.read_string(&key)? else {
@@ -28,7 +28,7 @@ pub(crate) fn append(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// Adds to the end of the string `text` at `key`. Returns the new length.
 pub(crate) fn add(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: &Bytes,
     text: StoredString<'_>,
     addition: &[u8],
@@ -41,7 +41,7 @@ pub(crate) fn add(
 }
 
 /// `STRLEN key`: 0 if there is no such key.
-pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn strlen(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let text = call.read_string(&key)?;
     Ok(reply::int(text.map_or(0, |text| text.len() as i64)))
@@ -49,7 +49,7 @@ pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `GETRANGE key start end`, `SUBSTR key start end`: both ends inclusive, negative ones
 /// counted from the end of the string.
-pub(crate) fn getrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn getrange(call: &mut CommandCall) -> CommandResult {
     let start = integer(&call.args[2])?;
     let end = integer(&call.args[3])?;
     let key = call.key(1);
@@ -71,7 +71,7 @@ fn part(length: u64, start: i64, end: i64) -> (u64, u64) {
 
 /// `SETRANGE key offset value`: the new length. Bytes between the old end and the offset become
 /// zeros; an empty value changes nothing.
-pub(crate) fn setrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn setrange(call: &mut CommandCall) -> CommandResult {
     let offset = unsigned(&call.args[2], "ERR offset is out of range")?;
     let patch = &call.args[3];
     let key = call.key(1);

@@ -54,7 +54,7 @@ fn score_key(set: &Collection, place: &[u8]) -> Vec<u8> {
 
 /// Gives a member a score. `old` is its old score, `None` if the member is new.
 pub(crate) fn put(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     set: &mut Collection,
     member: &[u8],
     old: Option<f64>,
@@ -77,12 +77,7 @@ pub(crate) fn put(
 }
 
 /// Writes the records of a member that is new in a sorted set that is not packed.
-pub(crate) fn insert(
-    call: &mut CommandCall<'_, '_>,
-    set: &mut Collection,
-    member: &[u8],
-    score: f64,
-) {
+pub(crate) fn insert(call: &mut CommandCall, set: &mut Collection, member: &[u8], score: f64) {
     let place = rank::place(score, member);
     rank::insert(set, call.txn, &place, member);
     set.meta.size += 1;
@@ -101,12 +96,7 @@ pub(crate) fn is_large<'m>(count: usize, members: impl IntoIterator<Item = &'m [
 }
 
 /// Removes a member that has this score.
-pub(crate) fn remove(
-    call: &mut CommandCall<'_, '_>,
-    set: &mut Collection,
-    member: &[u8],
-    score: f64,
-) {
+pub(crate) fn remove(call: &mut CommandCall, set: &mut Collection, member: &[u8], score: f64) {
     if set.packed().is_some() {
         set.remove_member(call, member);
         return;
@@ -115,7 +105,7 @@ pub(crate) fn remove(
     remove_place(call, set, member, score);
 }
 
-fn remove_place(call: &mut CommandCall<'_, '_>, set: &mut Collection, member: &[u8], score: f64) {
+fn remove_place(call: &mut CommandCall, set: &mut Collection, member: &[u8], score: f64) {
     let place = rank::place(score, member);
     call.txn.delete(score_key(set, &place));
     rank::remove(set, call.txn, &place, member);
@@ -179,7 +169,7 @@ pub(crate) const ALL_PLACES: (&[u8], &[u8]) = (&[], EVERYTHING);
 /// A place after all others.
 pub(crate) const EVERYTHING: &[u8] = &[0xFF; 8];
 
-pub(crate) fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
+pub(crate) fn open(call: &mut CommandCall) -> Result<Option<Collection>, CommandError> {
     call.open_at(1, ValueKind::SortedSet)
 }
 
@@ -229,7 +219,7 @@ impl ZaddOptions {
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …`.
-pub(crate) fn zadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn zadd(call: &mut CommandCall) -> CommandResult {
     let (options, count) = ZaddOptions::parse(&call.args[2..]);
     let elements = &call.args[2 + count..];
     if elements.is_empty() || !elements.len().is_multiple_of(2) {
@@ -239,7 +229,7 @@ pub(crate) fn zadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZINCRBY key increment member`.
-pub(crate) fn zincrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn zincrby(call: &mut CommandCall) -> CommandResult {
     let options = ZaddOptions {
         increment: true,
         ..ZaddOptions::default()
@@ -248,11 +238,7 @@ pub(crate) fn zincrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Adds members, each after its score, as they were typed.
-fn add_texts(
-    call: &mut CommandCall<'_, '_>,
-    options: ZaddOptions,
-    elements: &[Bytes],
-) -> CommandResult {
+fn add_texts(call: &mut CommandCall, options: ZaddOptions, elements: &[Bytes]) -> CommandResult {
     options.check(elements.len() / 2)?;
     let scored = elements.chunks_exact(2).map(|element| {
         let score = float::parse(&element[0]).ok_or(CommandError::NotFloat)?;
@@ -264,7 +250,7 @@ fn add_texts(
 
 /// Adds members with their scores.
 pub(crate) fn add(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     options: ZaddOptions,
     scored: &[(f64, &Bytes)],
 ) -> CommandResult {
@@ -307,7 +293,7 @@ pub(crate) fn add(
 }
 
 /// `ZREM key member …`: returns how many members existed.
-pub(crate) fn zrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn zrem(call: &mut CommandCall) -> CommandResult {
     let Some(mut set) = open(call)? else {
         return Ok(reply::int(0));
     };
@@ -325,7 +311,7 @@ pub(crate) fn zrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZSCORE key member`.
-pub(crate) fn zscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn zscore(call: &mut CommandCall) -> CommandResult {
     let set = open(call)?;
     let found = set.and_then(|set| score(&set, &*call.txn, &call.args[2]));
     Ok(match found {
@@ -335,7 +321,7 @@ pub(crate) fn zscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZMSCORE key member …`.
-pub(crate) fn zmscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn zmscore(call: &mut CommandCall) -> CommandResult {
     let set = open(call)?;
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(call.args.len() - 2);
@@ -350,7 +336,7 @@ pub(crate) fn zmscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZRANK key member [WITHSCORE]`, and `ZREVRANK`, which counts from the highest score.
-pub(crate) fn zrank(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandResult {
+pub(crate) fn zrank(call: &mut CommandCall, reverse: bool) -> CommandResult {
     let with_score = match &call.args[3..] {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"withscore") => true,
@@ -389,7 +375,7 @@ pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut RdbWriter) {
 
 /// Adds the content of a `RESTORE`.
 pub(super) fn fill(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     to: &mut Collection,
     members: &[(Bytes, f64)],
 ) -> TypeResult {

@@ -102,7 +102,7 @@ pub(crate) enum ZsetAlgebraOutput {
 }
 
 fn parse(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     operation: SetOperation,
     output: ZsetAlgebraOutput,
 ) -> Result<ZsetAlgebraArgs, CommandError> {
@@ -177,7 +177,7 @@ fn parse(
 
 /// `ZUNION numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]` and its kin.
 pub(crate) fn evaluate(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     operation: SetOperation,
     output: ZsetAlgebraOutput,
 ) -> CommandResult {

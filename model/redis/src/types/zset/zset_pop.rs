@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 /// Removes up to `count` members from one end.
 pub(crate) fn pop(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     mut set: Collection,
     highest: bool,
     count: usize,
@@ -32,7 +32,7 @@ pub(crate) fn pop(
 }
 
 /// `ZPOPMIN key [count]`, `ZPOPMAX key [count]`.
-pub(crate) fn zpop(call: &mut CommandCall<'_, '_>, highest: bool) -> CommandResult {
+pub(crate) fn zpop(call: &mut CommandCall, highest: bool) -> CommandResult {
     let count = match &call.args[2..] {
         [] => None,
         [count] => Some(positive(count)?),
@@ -82,7 +82,7 @@ pub(crate) fn parse_mpop<End>(
 }
 
 /// `ZMPOP numkeys key … MIN | MAX [COUNT count]`, with so many arguments `before` these: from the first sorted set that exists.
-pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> CommandResult {
+pub(crate) fn pop_first(call: &mut CommandCall, before: usize) -> CommandResult {
     let (keys, highest, count) = parse_mpop(call.args, before, [("min", false), ("max", true)])?;
     let Some((index, set)) = call.open_first(keys, ValueKind::SortedSet)? else {
         return Ok(reply::nil_array(call.protocol));

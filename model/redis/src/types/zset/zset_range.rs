@@ -311,7 +311,7 @@ impl ZrangeQuery {
 
 /// An array of members, with their scores if wanted.
 pub(crate) fn reply_members(
-    call: &CommandCall<'_, '_>,
+    call: &CommandCall,
     members: &[(Bytes, f64)],
     with_scores: bool,
 ) -> Bytes {
@@ -328,7 +328,7 @@ pub(crate) fn reply_members(
 
 /// Replaces whatever is at a key by these members, or by nothing if there are none.
 pub(crate) fn store(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     key: &Bytes,
     members: &[(Bytes, f64)],
     event: &str,
@@ -346,7 +346,7 @@ pub(crate) fn store(
 /// `ZRANGE key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`, and its older forms such as `ZREVRANGEBYSCORE`.
 /// `by` and `reverse` are given if the command's name implies them.
 pub(crate) fn zrange(
-    call: &mut CommandCall<'_, '_>,
+    call: &mut CommandCall,
     by: Option<ZrangeKind>,
     reverse: Option<bool>,
 ) -> CommandResult {
@@ -359,7 +359,7 @@ pub(crate) fn zrange(
 }
 
 /// `ZRANGESTORE destination source min max …`: how many members the destination has then.
-pub(crate) fn zrangestore(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn zrangestore(call: &mut CommandCall) -> CommandResult {
     let query = parse(call.args, 2, None, None, true)?;
     let found = match call.open_at(2, ValueKind::SortedSet)? {
         Some(set) => query.find(&set, &*call.txn),
@@ -370,7 +370,7 @@ pub(crate) fn zrangestore(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZCOUNT key min max`, `ZLEXCOUNT key min max`.
-pub(crate) fn zcount(call: &mut CommandCall<'_, '_>, by: ZrangeKind) -> CommandResult {
+pub(crate) fn zcount(call: &mut CommandCall, by: ZrangeKind) -> CommandResult {
     let range = ZrangeBounds::parse(by, &call.args[2], &call.args[3])?;
     let Some(set) = zset::open(call)? else {
         return Ok(reply::int(0));
@@ -383,7 +383,7 @@ pub(crate) fn zcount(call: &mut CommandCall<'_, '_>, by: ZrangeKind) -> CommandR
 }
 
 /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE`, `ZREMRANGEBYLEX` `key min max`: returns how many members existed.
-pub(crate) fn zremrange(call: &mut CommandCall<'_, '_>, by: ZrangeKind) -> CommandResult {
+pub(crate) fn zremrange(call: &mut CommandCall, by: ZrangeKind) -> CommandResult {
     let range = ZrangeBounds::parse(by, &call.args[2], &call.args[3])?;
     let Some(mut set) = zset::open(call)? else {
         return Ok(reply::int(0));
@@ -428,7 +428,7 @@ pub(crate) fn zremrange(call: &mut CommandCall<'_, '_>, by: ZrangeKind) -> Comma
 }
 
 /// Replaces the whole set by a new one that has the members outside an interval. The old records become garbage.
-fn keep_others(call: &mut CommandCall<'_, '_>, set: &Collection, from: &[u8], to: &[u8]) {
+fn keep_others(call: &mut CommandCall, set: &Collection, from: &[u8], to: &[u8]) {
     let kept = [(&[][..], from), (to, EVERYTHING)]
         .map(|places| zset::members_within(set, &*call.txn, places, false, usize::MAX));
     let mut others = call.create(&set.key, ValueKind::SortedSet);

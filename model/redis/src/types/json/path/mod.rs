@@ -63,7 +63,7 @@ impl JsonPath {
     }
 
     /// Parses an argument of a command.
-    pub(super) fn read(work: &JsonWorkBudget<'_>, typed: &[u8]) -> TypeResult<JsonPath> {
+    pub(super) fn read(work: &JsonWorkBudget, typed: &[u8]) -> TypeResult<JsonPath> {
         let bytes = typed.len().min(BYTES_MAX);
         let pairs = typed[..bytes].windows(2);
         let calls = pairs.filter(|it| matches!(it, [b'a'..=b'z' | 0..=b' ', b'('] | [b'=', b'~']));
@@ -97,7 +97,7 @@ impl JsonPath {
     /// As [`find`](Self::find), as a part of a command.
     pub(super) fn select<'a>(
         &self,
-        work: &JsonWorkBudget<'_>,
+        work: &JsonWorkBudget,
         root: &'a Json,
     ) -> TypeResult<Vec<&'a Json>> {
         self.select_by(&self.segments, work, root)
@@ -106,7 +106,7 @@ impl JsonPath {
     /// For a path that selects nothing: the object that would hold it, if there is one, and the name of the member.
     pub(super) fn vacancy<'a>(
         &self,
-        work: &JsonWorkBudget<'_>,
+        work: &JsonWorkBudget,
         root: &'a Json,
     ) -> TypeResult<(Option<&'a Json>, &str)> {
         let names_one = |it: &Segment| {
@@ -135,7 +135,7 @@ impl JsonPath {
     fn select_by<'a>(
         &self,
         segments: &[Segment],
-        work: &JsonWorkBudget<'_>,
+        work: &JsonWorkBudget,
         root: &'a Json,
     ) -> TypeResult<Vec<&'a Json>> {
         let mut selection = PathEvaluation {

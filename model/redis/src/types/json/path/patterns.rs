@@ -30,7 +30,7 @@ impl RegexCache {
     /// Whether the pattern matches a part of the text, or the whole. As in Redis, a malformed one matches nothing.
     pub fn is_match(
         &mut self,
-        work: &JsonWorkBudget<'_>,
+        work: &JsonWorkBudget,
         (pattern, is_whole): (&str, bool),
         text: &str,
     ) -> TypeResult<bool> {
@@ -57,7 +57,7 @@ impl RegexCache {
 }
 
 fn compile(
-    work: &JsonWorkBudget<'_>,
+    work: &JsonWorkBudget,
     pattern: &str,
     is_whole: bool,
 ) -> TypeResult<Option<(Regex, usize)>> {

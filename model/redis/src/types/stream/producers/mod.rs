@@ -154,11 +154,7 @@ pub(super) struct StreamProducer {
 
 impl StreamProducer {
     /// A producer without its expired ids. It need not exist.
-    pub fn open(
-        call: &mut CommandCall<'_, '_>,
-        stream: &RedisStream,
-        name: &Bytes,
-    ) -> StreamProducer {
+    pub fn open(call: &mut CommandCall, stream: &RedisStream, name: &Bytes) -> StreamProducer {
         let record = call.txn.get(&name_key(stream, name));
         if record.is_none() {
             expire_others(call, stream);
@@ -184,7 +180,7 @@ impl StreamProducer {
     /// Remembers a new idempotent id. The caller saves the stream.
     pub fn add(
         &mut self,
-        call: &mut CommandCall<'_, '_>,
+        call: &mut CommandCall,
         stream: &mut RedisStream,
         id: &[u8],
         entry: StreamId,
@@ -200,7 +196,7 @@ impl StreamProducer {
         stream.idempotence.added = stream.idempotence.added.saturating_add(1);
     }
 
-    pub fn save(&self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) {
+    pub fn save(&self, call: &mut CommandCall, stream: &RedisStream) {
         let key = name_key(stream, &self.name);
         if self.numbers.is_empty() {
             call.txn.delete(key);
@@ -237,19 +233,14 @@ impl StreamProducer {
     }
 
     /// Removes the ids that have expired; returns whether there were any.
-    fn expire(
-        &mut self,
-        call: &mut CommandCall<'_, '_>,
-        stream: &RedisStream,
-        now_ms: u64,
-    ) -> bool {
+    fn expire(&mut self, call: &mut CommandCall, stream: &RedisStream, now_ms: u64) -> bool {
         let first = self.live(&*call.txn, stream, now_ms).start;
         let has_expired = first > self.numbers.start;
         self.remove_before(call, stream, first);
         has_expired
     }
 
-    fn remove_before(&mut self, call: &mut CommandCall<'_, '_>, stream: &RedisStream, first: u64) {
+    fn remove_before(&mut self, call: &mut CommandCall, stream: &RedisStream, first: u64) {
         for number in self.numbers.start..first {
             if let Some((id, _)) = self.at(&*call.txn, stream, number) {
                 call.txn.delete(self.key(stream, KNOWN, &id));
@@ -267,7 +258,7 @@ fn name_key(stream: &RedisStream, name: &[u8]) -> Vec<u8> {
 }
 
 /// Removes the expired ids of a few producers, from a random place on.
-fn expire_others(call: &mut CommandCall<'_, '_>, stream: &RedisStream) {
+fn expire_others(call: &mut CommandCall, stream: &RedisStream) {
     let place = keys::mix(call.context.seed).to_be_bytes();
     let mut others = stream.producers(&*call.txn, &place[..HASH_BYTES], OTHERS_CHECKED);
     if others.is_empty() {
@@ -328,7 +319,7 @@ impl RedisStream {
 }
 
 /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`. If a setting changes, the stream forgets all idempotent ids.
-pub(crate) fn xcfgset(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xcfgset(call: &mut CommandCall) -> CommandResult {
     let mut stream = call.stream_at(1)?.ok_or(CommandError::NoSuchKey)?;
     let (mut duration_s, mut size_max) = (None, None);
     for option in call.args[2..].chunks(2) {
@@ -376,7 +367,7 @@ pub(crate) fn xcfgset(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `XIDMPRECORD key producer idempotent-id id`: remembers an idempotent id for an entry that exists.
-pub(crate) fn xidmprecord(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(crate) fn xidmprecord(call: &mut CommandCall) -> CommandResult {
     let (name, id) = (&call.args[2], &call.args[3]);
     let entry = StreamId::parse(&call.args[4], 0)?;
     if name.is_empty() {

@@ -47,7 +47,7 @@ impl RdbProducers {
         payload.number(settings.added).number(settings.duplicates);
     }
 
-    pub fn read(reader: &mut RdbReader<'_>) -> Result<RdbProducers, CommandError> {
+    pub fn read(reader: &mut RdbReader) -> Result<RdbProducers, CommandError> {
         let (duration_s, size_max) = (reader.number()?, reader.number()?);
         if !DURATIONS_S.contains(&duration_s) || !SIZES.contains(&size_max) {
             return Err(BAD);
@@ -74,7 +74,7 @@ impl RdbProducers {
     }
 
     /// Gives them to a new stream, without the ids that have expired. The caller saves the stream.
-    pub fn store(self, call: &mut CommandCall<'_, '_>, stream: &mut RedisStream) {
+    pub fn store(self, call: &mut CommandCall, stream: &mut RedisStream) {
         stream.idempotence = self.idempotence;
         let now_ms = call.context.now_ms;
         let has_expired =
@@ -92,7 +92,7 @@ impl RdbProducers {
     }
 }
 
-fn read_queue(reader: &mut RdbReader<'_>) -> Result<Vec<(Bytes, StreamId)>, CommandError> {
+fn read_queue(reader: &mut RdbReader) -> Result<Vec<(Bytes, StreamId)>, CommandError> {
     let (mut queue, mut seen) = (Vec::new(), BTreeSet::new());
     for _ in 0..reader.length()? {
         reader.note_element()?;

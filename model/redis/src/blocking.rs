@@ -45,7 +45,7 @@ pub fn await_command(name: &Bytes, waited_ms: u64, keys: impl Iterator<Item = By
 }
 
 /// The timeout among the arguments of a blocking command, in milliseconds; 0 = none.
-pub fn timeout_ms(args: &[Bytes]) -> Result<u64, CommandError> {
+pub fn timeout_ms(args: &[Bytes]) -> CommandResult<u64> {
     let at = match spec::lookup(&args[0]).map(|spec| spec.movable) {
         Some(MovableKeys::AfterStreams(_)) => return Ok(stream::waits_ms(args).unwrap_or(0)),
         // The timeout stands before the number of keys.

@@ -14,8 +14,8 @@ use crate::types::hash::hash_expiry;
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, KeyLookupCounts, Txn, View};
 
-/// A command's reply or error.
-pub(crate) type CommandResult = Result<Bytes, CommandError>;
+/// A command's reply, or the value of one of its steps; or its error.
+pub(crate) type CommandResult<T = Bytes> = Result<T, CommandError>;
 
 /// A command being evaluated.
 pub(crate) struct CommandCall<'a, 'v> {
@@ -131,10 +131,7 @@ impl CommandCall<'_, '_> {
     }
 
     /// As [`read`](Self::read), for commands on strings.
-    pub fn read_string<'k>(
-        &mut self,
-        key: &'k Bytes,
-    ) -> Result<Option<StoredString<'k>>, CommandError> {
+    pub fn read_string<'k>(&mut self, key: &'k Bytes) -> CommandResult<Option<StoredString<'k>>> {
         let string = |value| StoredString::new(key, value).ok_or(CommandError::WrongType);
         self.read(key).map(string).transpose()
     }

@@ -141,7 +141,7 @@ pub(super) fn seal(call: &mut CommandCall) -> CommandResult {
     Ok(vec![TAG, if is_sealed { SEALED } else { CHANGED }].into())
 }
 
-fn number(arg: &[u8]) -> Result<u64, CommandError> {
+fn number(arg: &[u8]) -> CommandResult<u64> {
     let number = parse_int(arg).and_then(|number| u64::try_from(number).ok());
     number.ok_or(CommandError::NotInteger)
 }

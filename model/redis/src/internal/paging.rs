@@ -91,7 +91,7 @@ fn count_page(
     call: &CommandCall,
     all: bool,
     now_ms: u64,
-) -> Result<(Bytes, usize, Vec<RecordCounts>), CommandError> {
+) -> CommandResult<(Bytes, usize, Vec<RecordCounts>)> {
     let ((mut start, end), limit) = (bounds(call, all, &call.args[1]), limit(call)?);
     let (statistics, layout, mut reads) = (call.txn.statistics(), call.db.layout, 0);
     let mut databases = vec![RecordCounts::default(); usize::from(layout.last()) + 1];
@@ -298,7 +298,7 @@ pub(super) fn bounds(call: &CommandCall, all: bool, from: &[u8]) -> (Bytes, Byte
 }
 
 /// The most records that the command may look at.
-pub(crate) fn limit(call: &CommandCall) -> Result<usize, CommandError> {
+pub(crate) fn limit(call: &CommandCall) -> CommandResult<usize> {
     let limit = number::integer(&call.args[2])?;
     Ok(usize::try_from(limit).unwrap_or(0).max(1))
 }

@@ -204,11 +204,7 @@ pub(crate) fn evaluate_named(call: &mut CommandCall) -> CommandResult {
 }
 
 /// The record at a key. A string in chunks is put together into one record.
-fn metadata_record(
-    call: &CommandCall,
-    key: &Bytes,
-    value: &ValueRecord<Bytes>,
-) -> Result<Bytes, CommandError> {
+fn metadata_record(call: &CommandCall, key: &Bytes, value: &ValueRecord<Bytes>) -> CommandResult {
     match StoredString::new(key, value.clone()).filter(|text| text.whole().is_none()) {
         Some(text) if text.len() > BYTES_MAX as u64 => Err(TOO_LARGE),
         Some(text) => {

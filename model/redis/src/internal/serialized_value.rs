@@ -68,7 +68,7 @@ pub enum DestinationEffect {
 
 impl DestinationEffect {
     /// What a command has done to a key, given all its writes.
-    pub(crate) fn of(txn: &Txn<'_>, key: &Bytes) -> Result<DestinationEffect, CommandError> {
+    pub(crate) fn of(txn: &Txn<'_>, key: &Bytes) -> CommandResult<DestinationEffect> {
         if !txn.has_written(key) {
             return Ok(DestinationEffect::Nothing);
         }
@@ -115,7 +115,7 @@ fn next(serialized: &mut Bytes) -> Option<Bytes> {
 }
 
 /// The value of a key whose metadata record is `record`.
-fn pack(view: &dyn View, key: &Bytes, record: Bytes) -> Result<Bytes, CommandError> {
+fn pack(view: &dyn View, key: &Bytes, record: Bytes) -> CommandResult {
     let value = ValueRecord::parse(record.clone());
     let mut serialized = Vec::with_capacity(record.len() + 4);
     push(&mut serialized, &record);
@@ -241,7 +241,7 @@ pub(crate) fn moved(call: &mut CommandCall) -> CommandResult {
 }
 
 /// Sets a key of this range to the value in the second argument.
-fn unpack(call: &mut CommandCall, key: Bytes) -> Result<(), CommandError> {
+fn unpack(call: &mut CommandCall, key: Bytes) -> CommandResult<()> {
     let mut serialized = call.args[2].clone();
     let record = next(&mut serialized).ok_or(DAMAGED)?;
     let value = ValueRecord::parse(record);

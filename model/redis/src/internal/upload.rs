@@ -128,7 +128,7 @@ fn two_numbers(bytes: &[u8]) -> Option<(u64, u64)> {
 }
 
 /// Number of bytes of an upload that are stored.
-fn uploaded(call: &CommandCall, key: &[u8], version: u64) -> Result<u64, CommandError> {
+fn uploaded(call: &CommandCall, key: &[u8], version: u64) -> CommandResult<u64> {
     let mark = call.txn.get(&mark_key(key, version));
     let mark = mark.and_then(|mark| two_numbers(&mark));
     mark.map(|(length, _)| length).ok_or(GIVEN_UP)
@@ -208,7 +208,7 @@ impl CommandCall<'_, '_> {
         key: Bytes,
         expires_at_ms: Option<u64>,
         reference: &[u8],
-    ) -> Result<(), CommandError> {
+    ) -> CommandResult<()> {
         if !self.contains(&key) {
             return Ok(());
         }

@@ -415,7 +415,7 @@ pub fn named(spec: &CommandSpec, args: &[Bytes]) -> Option<&'static SubcommandSp
 }
 
 /// Refuses a command that names no subcommand, or has the wrong number of arguments for it. Other commands pass.
-pub fn check(spec: &CommandSpec, args: &[Bytes]) -> Result<(), CommandError> {
+pub fn check(spec: &CommandSpec, args: &[Bytes]) -> CommandResult<()> {
     if !spec.flags.contains(CommandFlags::CONTAINER) || args.len() < 2 || all_of(spec).is_empty() {
         return Ok(());
     }

@@ -29,7 +29,7 @@ const SMALL_BYTES_MAX: usize = 60;
 
 const ENDS: [(&str, ListEnd); 2] = [("left", ListEnd::Left), ("right", ListEnd::Right)];
 
-fn open(call: &mut CommandCall) -> Result<Option<Collection>, CommandError> {
+fn open(call: &mut CommandCall) -> CommandResult<Option<Collection>> {
     call.open_at(1, ValueKind::List)
 }
 
@@ -311,7 +311,7 @@ pub(crate) fn lmove(call: &mut CommandCall) -> CommandResult {
 }
 
 /// The ends of the source and the destination among the arguments of `LMOVE`.
-pub(crate) fn ends(args: &[Bytes]) -> Result<(ListEnd, ListEnd), CommandError> {
+pub(crate) fn ends(args: &[Bytes]) -> CommandResult<(ListEnd, ListEnd)> {
     Ok((keyword(&args[3], ENDS)?, keyword(&args[4], ENDS)?))
 }
 

@@ -33,7 +33,7 @@ pub(super) fn payload(
     call: &CommandCall,
     key: &Bytes,
     value: &ValueRecord<Bytes>,
-) -> Result<RdbWriter, CommandError> {
+) -> CommandResult<RdbWriter> {
     let mut payload = RdbWriter::default();
     payload.now_ms = call.context.now_ms;
     StoredValue::open(key, value)?.dump(&*call.txn, &mut payload);
@@ -85,7 +85,7 @@ pub(crate) fn restore(call: &mut CommandCall) -> CommandResult {
 }
 
 /// Whether `REPLACE` is among the options, and whether `ABSTTL` is.
-fn restore_options(args: &[Bytes]) -> Result<(bool, bool), CommandError> {
+fn restore_options(args: &[Bytes]) -> CommandResult<(bool, bool)> {
     let (mut replace, mut absolute) = (false, false);
     let (mut idle, mut frequency) = (false, false);
     let mut rest = args.iter();

@@ -30,10 +30,7 @@ pub(crate) enum ExpiryOrigin {
 
 /// The moment that an expiry option names, in milliseconds since the Unix epoch: a positive
 /// number no greater than `i64::MAX`.
-pub(crate) fn expiry_ms(
-    call: &CommandCall,
-    expiry: &ExpiryOption<'_>,
-) -> Result<u64, CommandError> {
+pub(crate) fn expiry_ms(call: &CommandCall, expiry: &ExpiryOption<'_>) -> CommandResult<u64> {
     let number = integer(expiry.number)?;
     let moment = moment_ms(call, number, expiry.unit, expiry.origin).filter(|_| number > 0);
     Ok(moment.ok_or(CommandError::InvalidExpire(call.name))? as u64)
@@ -91,7 +88,7 @@ const GT_WITH_LT: CommandError =
     CommandError::Of("ERR GT and LT options at the same time are not compatible");
 
 impl ExpireConditions {
-    pub fn parse(options: &[Bytes]) -> Result<ExpireConditions, CommandError> {
+    pub fn parse(options: &[Bytes]) -> CommandResult<ExpireConditions> {
         let mut conditions = ExpireConditions::default();
         for option in options {
             match &option.to_ascii_lowercase()[..] {

@@ -76,7 +76,7 @@ fn write_copy(
     from: &Bytes,
     to: &Bytes,
     value: &ValueRecord<Bytes>,
-) -> Result<(), CommandError> {
+) -> CommandResult<()> {
     let stored = StoredValue::open(from, value)?;
     call.replace(to, |call| stored.copy(call, to))
 }
@@ -138,10 +138,7 @@ pub(crate) fn move_destination(layout: DatabaseLayout, args: &[Bytes]) -> Option
 }
 
 /// The database of `layout` with this number.
-pub(crate) fn parse_database(
-    layout: DatabaseLayout,
-    text: &[u8],
-) -> Result<Database, CommandError> {
+pub(crate) fn parse_database(layout: DatabaseLayout, text: &[u8]) -> CommandResult<Database> {
     let number = number::integer_within(text, i32::MIN.into(), i32::MAX.into())?;
     let db = layout.database(number);
     db.ok_or(CommandError::DatabaseOutOfRange)

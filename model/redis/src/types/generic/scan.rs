@@ -106,7 +106,7 @@ fn page(
 }
 
 /// Reads a cursor: an unsigned number of 64 bits. As in Redis, spaces and a plus sign may precede it.
-pub fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
+pub fn parse_cursor(text: &[u8]) -> CommandResult<u64> {
     let text = std::str::from_utf8(text.trim_ascii_start()).ok();
     text.and_then(|text| text.parse().ok())
         .ok_or(INVALID_CURSOR)
@@ -114,7 +114,7 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
 
 impl<'a> ScanOptions<'a> {
     /// Reads the arguments behind the cursor. `kind` is that of the collection, and `None` for `SCAN`.
-    fn parse(args: &'a [Bytes], kind: Option<ValueKind>) -> Result<Self, CommandError> {
+    fn parse(args: &'a [Bytes], kind: Option<ValueKind>) -> CommandResult<Self> {
         let mut options = ScanOptions {
             pattern: None,
             count: COUNT_DEFAULT,
@@ -141,7 +141,7 @@ impl<'a> ScanOptions<'a> {
     }
 
     /// Reads the arguments behind the cursor of a `SCAN`.
-    pub fn of_keys(args: &'a [Bytes]) -> Result<Self, CommandError> {
+    pub fn of_keys(args: &'a [Bytes]) -> CommandResult<Self> {
         ScanOptions::parse(args, None)
     }
 }

@@ -38,7 +38,7 @@ struct SortOptions<'a> {
     store: Option<&'a Bytes>,
 }
 
-fn parse<'a>(args: &'a [Bytes], readonly: bool) -> Result<SortOptions<'a>, CommandError> {
+fn parse<'a>(args: &'a [Bytes], readonly: bool) -> CommandResult<SortOptions<'a>> {
     let mut options = SortOptions::default();
     let mut rest = args.iter();
     while let Some(option) = rest.next() {
@@ -199,7 +199,7 @@ fn in_order(
     call: &mut CommandCall,
     elements: Vec<Bytes>,
     options: &SortOptions<'_>,
-) -> Result<Vec<Bytes>, CommandError> {
+) -> CommandResult<Vec<Bytes>> {
     let mut weighted = Vec::with_capacity(elements.len());
     for element in elements {
         let text = match options.by {
@@ -281,7 +281,7 @@ pub(crate) fn named(
     records: &BTreeMap<Bytes, Bytes>,
     db: Database,
     args: &[Bytes],
-) -> Result<SortLookupKeys, CommandError> {
+) -> CommandResult<SortLookupKeys> {
     let options = parse(&args[2..], args[0].eq_ignore_ascii_case(b"sort_ro"))?;
     let key = keys::record_key(db, &args[1]);
     let source = records

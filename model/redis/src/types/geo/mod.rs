@@ -28,7 +28,7 @@ use std::ops::Range;
 const VERTICES_PER_STEP: u64 = 256;
 
 /// Meters in the unit that an argument names.
-fn unit(text: &[u8]) -> Result<f64, CommandError> {
+fn unit(text: &[u8]) -> CommandResult<f64> {
     match &text.to_ascii_lowercase()[..] {
         b"m" => Ok(1.0),
         b"km" => Ok(1000.0),
@@ -41,7 +41,7 @@ fn unit(text: &[u8]) -> Result<f64, CommandError> {
 }
 
 /// The place that two arguments name.
-fn place(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, CommandError> {
+fn place(longitude: &[u8], latitude: &[u8]) -> CommandResult<GeoPoint> {
     let number = |text| float::parse(text).ok_or(CommandError::NotFloat);
     let (longitude, latitude) = (number(longitude)?, number(latitude)?);
     let outside = || format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
@@ -70,7 +70,7 @@ pub(crate) fn geoadd(call: &mut CommandCall) -> CommandResult {
         let place = place(&member[0], &member[1])?;
         Ok((place.score(), &member[2]))
     });
-    let scored = scored.collect::<Result<Vec<_>, CommandError>>()?;
+    let scored = scored.collect::<CommandResult<Vec<_>>>()?;
     zset::add(call, options, &scored)
 }
 
@@ -230,7 +230,7 @@ impl GeoQuery {
         call: &CommandCall,
         form: GeoSearchKind,
         set: Option<&Collection>,
-    ) -> Result<Self, CommandError> {
+    ) -> CommandResult<Self> {
         let args = call.args;
         let mut query = GeoQuery::default();
         match form {
@@ -307,7 +307,7 @@ impl GeoQuery {
         Ok(query)
     }
 
-    fn set_radius(&mut self, radius: &[u8], of: &[u8]) -> Result<(), CommandError> {
+    fn set_radius(&mut self, radius: &[u8], of: &[u8]) -> CommandResult<()> {
         let radius = float::parse(radius).ok_or(CommandError::Of("ERR need numeric radius"))?;
         if radius < 0.0 {
             return Err(CommandError::Of("ERR radius cannot be negative"));
@@ -318,7 +318,7 @@ impl GeoQuery {
         Ok(())
     }
 
-    fn set_box(&mut self, width: &[u8], height: &[u8], of: &[u8]) -> Result<(), CommandError> {
+    fn set_box(&mut self, width: &[u8], height: &[u8], of: &[u8]) -> CommandResult<()> {
         let width = float::parse(width).ok_or(CommandError::Of("ERR need numeric width"))?;
         let height = float::parse(height).ok_or(CommandError::Of("ERR need numeric height"))?;
         if width < 0.0 || height < 0.0 {
@@ -331,7 +331,7 @@ impl GeoQuery {
     }
 
     /// Reads `count longitude latitude …`; returns the number of these arguments.
-    fn set_polygon(&mut self, args: &[Bytes]) -> Result<usize, CommandError> {
+    fn set_polygon(&mut self, args: &[Bytes]) -> CommandResult<usize> {
         let count =
             parse_int(&args[0]).ok_or(CommandError::Of("ERR invalid number of vertices"))?;
         let pairs = args[1..].chunks_exact(2);
@@ -346,7 +346,7 @@ impl GeoQuery {
     }
 
     /// Refuses options that are missing, or contradict each other.
-    fn check(&self, call: &CommandCall, form: GeoSearchKind) -> Result<(), CommandError> {
+    fn check(&self, call: &CommandCall, form: GeoSearchKind) -> CommandResult<()> {
         if self.destination_at.is_some()
             && (self.with_distance || self.with_hash || self.with_place)
         {
@@ -470,7 +470,7 @@ fn member(
     call: &CommandCall,
     set: Option<&Collection>,
     name: &[u8],
-) -> Result<GeoSearchCenter, CommandError> {
+) -> CommandResult<GeoSearchCenter> {
     let Some(set) = set else {
         return Ok(GeoSearchCenter::Member(None));
     };

@@ -145,7 +145,7 @@ fn moment(
     text: &[u8],
     unit: ExpiryUnit,
     origin: ExpiryOrigin,
-) -> Result<u64, CommandError> {
+) -> CommandResult<u64> {
     let number = unsigned(text, "ERR invalid expire time, must be >= 0")?;
     moment_ms(call, number as i64, unit, origin)
         .and_then(|at| u64::try_from(at).ok())
@@ -157,7 +157,7 @@ const MISPLACED: CommandError =
     CommandError::Of("ERR Mandatory argument FIELDS is missing or not at the right position");
 
 /// The fields of `FIELDS count field …`, which are the last arguments. `wrong` is the error for the count.
-fn fields(args: &[Bytes], wrong: &'static str) -> Result<Vec<Bytes>, CommandError> {
+fn fields(args: &[Bytes], wrong: &'static str) -> CommandResult<Vec<Bytes>> {
     let [word, count, fields @ ..] = args else {
         return Err(MISPLACED);
     };
@@ -371,7 +371,7 @@ struct HsetexOptions {
 }
 
 impl HsetexOptions {
-    fn parse(call: &CommandCall) -> Result<Self, CommandError> {
+    fn parse(call: &CommandCall) -> CommandResult<Self> {
         let mut options = HsetexOptions::default();
         let mut rest = &call.args[2..];
         while let [option, after @ ..] = rest {
@@ -426,7 +426,7 @@ impl HsetexOptions {
         Ok(options)
     }
 
-    fn check_expiry(&self) -> Result<(), CommandError> {
+    fn check_expiry(&self) -> CommandResult<()> {
         if self.expiry.is_none() && !self.keeps_expiry {
             return Ok(());
         }

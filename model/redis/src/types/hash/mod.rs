@@ -23,17 +23,17 @@ use std::ops::ControlFlow;
 pub(crate) const SMALL_ENTRIES_MAX: usize = 512;
 pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
-fn open(call: &mut CommandCall) -> Result<Option<Collection>, CommandError> {
+fn open(call: &mut CommandCall) -> CommandResult<Option<Collection>> {
     call.open_at(1, ValueKind::Hash)
 }
 
-fn open_or_create(call: &mut CommandCall) -> Result<Collection, CommandError> {
+fn open_or_create(call: &mut CommandCall) -> CommandResult<Collection> {
     let key = call.key(1);
     call.open_or_create(&key, ValueKind::Hash)
 }
 
 /// The value of the field that the second argument names.
-fn field(call: &mut CommandCall) -> Result<Option<Bytes>, CommandError> {
+fn field(call: &mut CommandCall) -> CommandResult<Option<Bytes>> {
     let hash = open(call)?;
     Ok(hash.and_then(|hash| hash.member(&*call.txn, &call.args[2])))
 }
@@ -61,7 +61,7 @@ pub(crate) fn hmset(call: &mut CommandCall) -> CommandResult {
     set_fields(call).map(|_| reply::ok())
 }
 
-fn set_fields(call: &mut CommandCall) -> Result<i64, CommandError> {
+fn set_fields(call: &mut CommandCall) -> CommandResult<i64> {
     if !call.args.len().is_multiple_of(2) {
         return Err(call.wrong_arity());
     }

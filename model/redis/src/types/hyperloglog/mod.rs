@@ -15,10 +15,7 @@ use bytes::Bytes;
 use registers::HllSketch;
 
 /// The sketch at a key, with its expiry.
-fn open(
-    call: &mut CommandCall,
-    key: &Bytes,
-) -> Result<Option<(HllSketch, Option<u64>)>, CommandError> {
+fn open(call: &mut CommandCall, key: &Bytes) -> CommandResult<Option<(HllSketch, Option<u64>)>> {
     let Some(text) = call.read_string(key)? else {
         return Ok(None);
     };
@@ -73,7 +70,7 @@ pub(crate) fn pfcount(call: &mut CommandCall) -> CommandResult {
 }
 
 /// The greatest value of each register over all keys, and whether any sketch is dense.
-fn union(call: &mut CommandCall) -> Result<(Vec<u8>, bool), CommandError> {
+fn union(call: &mut CommandCall) -> CommandResult<(Vec<u8>, bool)> {
     let mut max = vec![0; registers::COUNT];
     let mut dense = false;
     for index in 1..call.args.len() {

@@ -25,7 +25,7 @@ pub(crate) const INTEGERS_MAX: usize = 512;
 pub(crate) const SMALL_ENTRIES_MAX: usize = 128;
 pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
-fn open(call: &mut CommandCall) -> Result<Option<Collection>, CommandError> {
+fn open(call: &mut CommandCall) -> CommandResult<Option<Collection>> {
     call.open_at(1, ValueKind::Set)
 }
 

@@ -75,7 +75,7 @@ pub(crate) fn intercard(call: &mut CommandCall) -> CommandResult {
 fn open_all(
     call: &mut CommandCall,
     indexes: std::ops::Range<usize>,
-) -> Result<Vec<Option<Collection>>, CommandError> {
+) -> CommandResult<Vec<Option<Collection>>> {
     indexes
         .map(|index| call.open_at(index, ValueKind::Set))
         .collect()

@@ -91,7 +91,7 @@ impl ReferencingGroups {
 }
 
 /// Finds `[KEEPREF | DELREF | ACKED] IDS count id …`, in any order.
-fn options(args: &[Bytes]) -> Result<(PendingRefPolicy, &[Bytes]), CommandError> {
+fn options(args: &[Bytes]) -> CommandResult<(PendingRefPolicy, &[Bytes])> {
     let (mut refs, mut ids) = (None, None);
     let mut rest = args;
     while let [option, behind @ ..] = rest {

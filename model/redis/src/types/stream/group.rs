@@ -654,7 +654,7 @@ pub(crate) fn xgroup(call: &mut CommandCall) -> CommandResult {
 }
 
 /// Whether to create the stream, and what `ENTRIESREAD` says.
-fn options(args: &[Bytes], action: XgroupSubcommand) -> Result<(bool, Option<u64>), CommandError> {
+fn options(args: &[Bytes], action: XgroupSubcommand) -> CommandResult<(bool, Option<u64>)> {
     let (mut creates_stream, mut read) = (false, None);
     let creates = action == XgroupSubcommand::Create;
     let mut rest = args.get(5..).unwrap_or_default().iter();
@@ -682,7 +682,7 @@ fn options(args: &[Bytes], action: XgroupSubcommand) -> Result<(bool, Option<u64
 }
 
 /// The entry after which a group begins.
-fn start(call: &CommandCall, stream: &RedisStream) -> Result<StreamId, CommandError> {
+fn start(call: &CommandCall, stream: &RedisStream) -> CommandResult<StreamId> {
     match &call.args[4][..] {
         b"$" => Ok(stream.last),
         text if call.args[1].eq_ignore_ascii_case(b"setid") => StreamId::parse_bound(text, 0),

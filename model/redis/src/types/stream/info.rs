@@ -49,7 +49,7 @@ pub(crate) fn xinfo(call: &mut CommandCall) -> CommandResult {
 }
 
 /// How many entries `FULL` lists; `None` if it is not given.
-fn full(call: &CommandCall) -> Result<Option<u64>, CommandError> {
+fn full(call: &CommandCall) -> CommandResult<Option<u64>> {
     let is = |at: usize, name: &[u8]| call.args[at].eq_ignore_ascii_case(name);
     match call.args.len() {
         3 => Ok(None),

@@ -56,7 +56,7 @@ struct XnackOptions<'a> {
 }
 
 impl<'a> XnackOptions<'a> {
-    fn parse(mut rest: &'a [Bytes]) -> Result<Self, CommandError> {
+    fn parse(mut rest: &'a [Bytes]) -> CommandResult<Self> {
         let mut options = XnackOptions::default();
         while let Some(option) = rest.split_off_first() {
             match (&option.to_ascii_lowercase()[..], rest) {

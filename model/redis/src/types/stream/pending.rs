@@ -23,7 +23,7 @@ const PAGE: u64 = 1000;
 const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
 
 /// The stream and the group that the first arguments name.
-pub(super) fn open(call: &mut CommandCall) -> Result<(RedisStream, ConsumerGroup), CommandError> {
+pub(super) fn open(call: &mut CommandCall) -> CommandResult<(RedisStream, ConsumerGroup)> {
     let stream = call.stream_at(1)?;
     let found = stream.and_then(|stream| {
         let group = stream.group(&*call.txn, &call.args[2])?;
@@ -144,7 +144,7 @@ enum ClaimOutcome {
 
 impl ClaimOptions {
     /// Reads the time after which an entry may be claimed.
-    fn new(min_idle: &[u8], error: &'static str) -> Result<Self, CommandError> {
+    fn new(min_idle: &[u8], error: &'static str) -> CommandResult<Self> {
         let typed = parse_int(min_idle).ok_or(CommandError::Of(error))?;
         Ok(ClaimOptions {
             idle_ms: u64::try_from(typed).unwrap_or(0),

@@ -139,7 +139,7 @@ pub(super) struct XreadArgs<'a> {
 
 impl<'a> XreadArgs<'a> {
     /// `args` begins with the name of one of the two commands.
-    pub fn parse(args: &'a [Bytes]) -> Result<XreadArgs<'a>, CommandError> {
+    pub fn parse(args: &'a [Bytes]) -> CommandResult<XreadArgs<'a>> {
         let in_group = args[0].eq_ignore_ascii_case(b"xreadgroup");
         let mut parsed = XreadArgs {
             limit: u64::MAX,
@@ -199,14 +199,14 @@ fn only_in_group(option: &str) -> CommandError {
 }
 
 /// The milliseconds after `BLOCK`; 0 = for ever.
-fn block_ms(typed: &[u8]) -> Result<u64, CommandError> {
+fn block_ms(typed: &[u8]) -> CommandResult<u64> {
     let wrong = CommandError::Of("ERR timeout is not an integer or out of range");
     let ms = parse_int(typed).ok_or(wrong)?;
     u64::try_from(ms).map_err(|_| CommandError::Of("ERR timeout is negative"))
 }
 
 /// The milliseconds after `CLAIM`.
-fn min_idle_ms(typed: &[u8]) -> Result<u64, CommandError> {
+fn min_idle_ms(typed: &[u8]) -> CommandResult<u64> {
     let wrong = CommandError::Of("ERR min-idle-time is not an integer or out of range");
     let ms = parse_int(typed).ok_or(wrong)?;
     u64::try_from(ms).map_err(|_| CommandError::Of("ERR min-idle-time must be a positive integer"))

@@ -25,7 +25,7 @@ pub(super) enum XreadgroupStart {
 }
 
 impl XreadgroupStart {
-    pub fn parse(text: &[u8]) -> Result<XreadgroupStart, CommandError> {
+    pub fn parse(text: &[u8]) -> CommandResult<XreadgroupStart> {
         match text {
             b">" => Ok(XreadgroupStart::New),
             [sign @ (b'$' | b'+')] => Err(CommandError::Text(format!(

@@ -61,7 +61,7 @@ const NOT_BOTH: CommandError = CommandError::Of(
 );
 
 impl<'a> XaddOptions<'a> {
-    fn parse(args: &'a [Bytes], adds: bool) -> Result<Self, CommandError> {
+    fn parse(args: &'a [Bytes], adds: bool) -> CommandResult<Self> {
         let (mut keep, mut by_nodes, mut limit) = (None, false, None);
         let (mut if_exists, mut id) = (false, None);
         let (mut refs, mut idempotent) = (None, None);
@@ -146,7 +146,7 @@ fn parse_idempotent<'a>(
     before: Option<IdempotentId<'a>>,
     producer: &'a Bytes,
     id: Option<&'a Bytes>,
-) -> Result<IdempotentId<'a>, CommandError> {
+) -> CommandResult<IdempotentId<'a>> {
     Err(CommandError::Of(match id {
         _ if before.is_some() => "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
         None if producer.is_empty() => {
@@ -208,7 +208,7 @@ pub(crate) fn xadd(call: &mut CommandCall) -> CommandResult {
 
 /// The id of a new entry, which is greater than all before. `now_ms` never runs backwards within a range, so the ids
 /// of a stream that is deleted and made again don't repeat either.
-fn new_id(stream: &RedisStream, wanted: XaddId, now_ms: u64) -> Result<StreamId, CommandError> {
+fn new_id(stream: &RedisStream, wanted: XaddId, now_ms: u64) -> CommandResult<StreamId> {
     let last = stream.last;
     let id = match wanted {
         _ if last == StreamId::MAX => {

@@ -42,7 +42,7 @@ struct BitfieldSubcommand {
 }
 
 impl BitfieldType {
-    fn parse(text: &[u8]) -> Result<BitfieldType, CommandError> {
+    fn parse(text: &[u8]) -> CommandResult<BitfieldType> {
         let width = match text {
             [b'i', bits @ ..] => parse_int(bits).map(|bits| (true, bits, 64)),
             [b'u', bits @ ..] => parse_int(bits).map(|bits| (false, bits, 63)),
@@ -95,7 +95,7 @@ impl BitfieldType {
     }
 }
 
-fn parse(call: &CommandCall) -> Result<Vec<BitfieldSubcommand>, CommandError> {
+fn parse(call: &CommandCall) -> CommandResult<Vec<BitfieldSubcommand>> {
     let mut subcommands = Vec::new();
     let mut overflow = BitfieldOverflow::Wrap;
     let mut rest = &call.args[2..];

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// Parses the index of a bit, multiplied by `times`. The bit must lie within the longest string.
-pub(crate) fn parse_offset(text: &[u8], times: i64) -> Result<u64, CommandError> {
+pub(crate) fn parse_offset(text: &[u8], times: i64) -> CommandResult<u64> {
     parse_int(text)
         .and_then(|offset| offset.checked_mul(times))
         .and_then(|offset| u64::try_from(offset).ok())
@@ -67,7 +67,7 @@ pub(crate) fn getbit(call: &mut CommandCall) -> CommandResult {
 }
 
 /// Parses `BYTE` or `BIT`; returns whether it is `BIT`.
-fn parse_unit(text: &[u8]) -> Result<bool, CommandError> {
+fn parse_unit(text: &[u8]) -> CommandResult<bool> {
     keyword(text, [("byte", false), ("bit", true)])
 }
 
@@ -191,7 +191,7 @@ enum BitopOperator {
 }
 
 impl BitopOperator {
-    fn parse(name: &[u8], sources: usize) -> Result<BitopOperator, CommandError> {
+    fn parse(name: &[u8], sources: usize) -> CommandResult<BitopOperator> {
         let of_several = |operation, error| match sources {
             1 => Err(CommandError::Of(error)),
             _ => Ok(BitopOperator::FirstAndOthers(operation)),

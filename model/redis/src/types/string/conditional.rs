@@ -51,7 +51,7 @@ impl ValueCondition {
         txn: &Txn<'_>,
         text: Option<&StoredString<'_>>,
         other: &[u8],
-    ) -> Result<bool, CommandError> {
+    ) -> CommandResult<bool> {
         let is_equal = match text {
             None => false,
             Some(_) if self.by_digest && other.len() != DIGEST_DIGITS => {

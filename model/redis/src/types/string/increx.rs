@@ -46,7 +46,7 @@ struct IncrexOptions<'a> {
 
 impl<'a> IncrexOptions<'a> {
     /// No option may be repeated.
-    fn parse(args: &'a [Bytes]) -> Result<Self, CommandError> {
+    fn parse(args: &'a [Bytes]) -> CommandResult<Self> {
         let mut options = IncrexOptions::default();
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
@@ -80,7 +80,7 @@ impl<'a> IncrexOptions<'a> {
         Ok(options)
     }
 
-    fn bounds<N: IncrexNumber>(&self) -> Result<(N, N), CommandError> {
+    fn bounds<N: IncrexNumber>(&self) -> CommandResult<(N, N)> {
         let bound = |typed: Option<&Bytes>, default, error| match typed {
             Some(typed) => N::parse(typed).ok_or(CommandError::Of(error)),
             None => Ok(default),
@@ -107,10 +107,10 @@ trait IncrexNumber: Copy + PartialOrd {
     fn limits() -> (Self, Self);
     fn parse(text: &[u8]) -> Option<Self>;
     /// The number that a key holds.
-    fn stored(text: &StoredString<'_>) -> Result<Self, CommandError>;
+    fn stored(text: &StoredString<'_>) -> CommandResult<Self>;
     /// `None` if the sum is out of range.
     fn plus(self, by: Self) -> Option<Self>;
-    fn minus(self, other: Self) -> Result<Self, CommandError>;
+    fn minus(self, other: Self) -> CommandResult<Self>;
     /// The digits of a finite number.
     fn text(self) -> String;
     fn add_to(self, reply: &mut ReplyWriter);
@@ -181,7 +181,7 @@ impl IncrexNumber for i64 {
         parse_int(text)
     }
 
-    fn stored(text: &StoredString<'_>) -> Result<Self, CommandError> {
+    fn stored(text: &StoredString<'_>) -> CommandResult<Self> {
         let number = text.whole().and_then(parse_int);
         number.ok_or(CommandError::NotInteger)
     }
@@ -190,7 +190,7 @@ impl IncrexNumber for i64 {
         self.checked_add(by)
     }
 
-    fn minus(self, other: Self) -> Result<Self, CommandError> {
+    fn minus(self, other: Self) -> CommandResult<Self> {
         let error = CommandError::Of("ERR applied increment would overflow");
         self.checked_sub(other).ok_or(error)
     }
@@ -221,7 +221,7 @@ impl IncrexNumber for LongDouble {
         LongDouble::parse(text)
     }
 
-    fn stored(text: &StoredString<'_>) -> Result<Self, CommandError> {
+    fn stored(text: &StoredString<'_>) -> CommandResult<Self> {
         match text.whole().and_then(LongDouble::parse) {
             Some(number) if number.is_infinite() => {
                 Err(CommandError::Of("ERR value cannot be Infinity"))
@@ -234,7 +234,7 @@ impl IncrexNumber for LongDouble {
         Some(self.add(by)).filter(|sum| !sum.is_infinite())
     }
 
-    fn minus(self, other: Self) -> Result<Self, CommandError> {
+    fn minus(self, other: Self) -> CommandResult<Self> {
         let error = CommandError::Of("ERR applied increment would be Infinity");
         self.plus(other.negated()).ok_or(error)
     }

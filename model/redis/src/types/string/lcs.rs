@@ -74,7 +74,7 @@ fn compare(protocol: RespVersion, args: &[Bytes], a: &[u8], b: &[u8]) -> Command
     Ok(reply::bulk(&common))
 }
 
-fn parse_options(args: &[Bytes]) -> Result<LcsOptions, CommandError> {
+fn parse_options(args: &[Bytes]) -> CommandResult<LcsOptions> {
     let mut options = LcsOptions::default();
     let mut rest = args.iter();
     while let Some(option) = rest.next() {
@@ -135,7 +135,7 @@ struct LcsTable {
 impl LcsTable {
     /// The number of lengths in the table for strings of `a` and `b` bytes, or an error if the
     /// table would be too large.
-    fn cells(a: u64, b: u64) -> Result<usize, CommandError> {
+    fn cells(a: u64, b: u64) -> CommandResult<usize> {
         let cells = (a + 1) * (b + 1);
         if cells * size_of::<u32>() as u64 > STRING_BYTES_MAX {
             let error =
@@ -145,7 +145,7 @@ impl LcsTable {
         Ok(cells as usize)
     }
 
-    fn fill(a: &[u8], b: &[u8]) -> Result<LcsTable, CommandError> {
+    fn fill(a: &[u8], b: &[u8]) -> CommandResult<LcsTable> {
         let width = b.len() + 1;
         let cells = Self::cells(a.len() as u64, b.len() as u64)?;
         make(cells * size_of::<u32>());

@@ -35,7 +35,7 @@ const ANSWER_TOO_LONG: CommandError = CommandError::Of(
 );
 
 /// Refuses a reply that is too long. This comes before any write, because a replaced value exists only in the reply.
-pub(crate) fn check_answer(bytes: u64) -> Result<(), CommandError> {
+pub(crate) fn check_answer(bytes: u64) -> CommandResult<()> {
     let fits = bytes <= ANSWERED_BYTES_MAX;
     fits.then_some(()).ok_or(ANSWER_TOO_LONG)
 }
@@ -117,7 +117,7 @@ fn put_with_options(
     key_at: usize,
     options: &SetOptions<'_>,
     mut expires_at_ms: Option<u64>,
-) -> Result<(), CommandError> {
+) -> CommandResult<()> {
     if options.keep_expiry {
         expires_at_ms = call.read(&key).and_then(|value| value.expires_at_ms);
     }
@@ -134,7 +134,7 @@ fn put_string(
     key: Bytes,
     (key_at, index): (usize, usize),
     expires_at_ms: Option<u64>,
-) -> Result<(), CommandError> {
+) -> CommandResult<()> {
     if expires_at_ms.is_some_and(|at| at <= call.expired_until_ms()) {
         call.delete_and_notify(key);
         return Ok(());
@@ -257,7 +257,7 @@ pub(crate) fn msetnx(call: &mut CommandCall) -> CommandResult {
     Ok(reply::int(1))
 }
 
-fn check_pairs(call: &CommandCall) -> Result<(), CommandError> {
+fn check_pairs(call: &CommandCall) -> CommandResult<()> {
     if call.args.len().is_multiple_of(2) {
         return Err(call.wrong_arity());
     }

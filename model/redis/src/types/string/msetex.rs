@@ -44,7 +44,7 @@ pub struct PerKeyMsetex {
 
 impl PerKeyMsetex {
     /// Fails if the options are wrong, or if an expiry that counts from `now_ms` lies too far ahead.
-    pub fn of(args: &[Bytes], now_ms: u64) -> Result<PerKeyMsetex, CommandError> {
+    pub fn of(args: &[Bytes], now_ms: u64) -> CommandResult<PerKeyMsetex> {
         let (end, options) = parse(args)?;
         if let Some(expiry) = options.expiry.filter(|e| e.origin == ExpiryOrigin::Now) {
             let unit_ms = if expiry.unit == ExpiryUnit::Seconds {
@@ -74,7 +74,7 @@ impl PerKeyMsetex {
 }
 
 /// The index behind the last value, and the options from there on.
-fn parse(args: &[Bytes]) -> Result<(usize, SetOptions<'_>), CommandError> {
+fn parse(args: &[Bytes]) -> CommandResult<(usize, SetOptions<'_>)> {
     let error = "ERR invalid numkeys value";
     let count = bounded(&args[1], 1..=i64::from(i32::MAX), error)?;
     let end = PAIRS_AT + 2 * count as usize;

@@ -32,7 +32,7 @@ pub(crate) fn add(
     key: &Bytes,
     text: StoredString<'_>,
     addition: &[u8],
-) -> Result<u64, CommandError> {
+) -> CommandResult<u64> {
     let before = text.len();
     let length = checked_length(before, addition.len() as u64)?;
     let mut edit = StringEdit::new(key, Some(text), length);
@@ -89,7 +89,7 @@ pub(crate) fn setrange(call: &mut CommandCall) -> CommandResult {
 }
 
 /// The sum of two lengths, or an error if no string may be so long.
-fn checked_length(before: u64, addition: u64) -> Result<u64, CommandError> {
+fn checked_length(before: u64, addition: u64) -> CommandResult<u64> {
     match before.checked_add(addition) {
         Some(length) if length <= STRING_BYTES_MAX => Ok(length),
         _ => Err(CommandError::StringTooLong),

@@ -169,7 +169,7 @@ pub(crate) const ALL_PLACES: (&[u8], &[u8]) = (&[], EVERYTHING);
 /// A place after all others.
 pub(crate) const EVERYTHING: &[u8] = &[0xFF; 8];
 
-pub(crate) fn open(call: &mut CommandCall) -> Result<Option<Collection>, CommandError> {
+pub(crate) fn open(call: &mut CommandCall) -> CommandResult<Option<Collection>> {
     call.open_at(1, ValueKind::SortedSet)
 }
 
@@ -204,7 +204,7 @@ impl ZaddOptions {
         (options, args.len())
     }
 
-    fn check(&self, elements: usize) -> Result<(), CommandError> {
+    fn check(&self, elements: usize) -> CommandResult<()> {
         let error = if self.absent && self.present {
             "ERR XX and NX options at the same time are not compatible"
         } else if (self.greater || self.less) && self.absent || self.greater && self.less {
@@ -244,7 +244,7 @@ fn add_texts(call: &mut CommandCall, options: ZaddOptions, elements: &[Bytes]) -
         let score = float::parse(&element[0]).ok_or(CommandError::NotFloat)?;
         Ok((score, &element[1]))
     });
-    let scored = scored.collect::<Result<Vec<_>, CommandError>>()?;
+    let scored = scored.collect::<CommandResult<Vec<_>>>()?;
     add(call, options, &scored)
 }
 

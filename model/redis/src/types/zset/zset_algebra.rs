@@ -105,7 +105,7 @@ fn parse(
     call: &mut CommandCall,
     operation: SetOperation,
     output: ZsetAlgebraOutput,
-) -> Result<ZsetAlgebraArgs, CommandError> {
+) -> CommandResult<ZsetAlgebraArgs> {
     let at = 1 + usize::from(output == ZsetAlgebraOutput::Stored);
     let count = integer(&call.args[at])?;
     if count < 1 {

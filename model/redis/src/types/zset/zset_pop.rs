@@ -60,7 +60,7 @@ pub(crate) fn parse_mpop<End>(
     args: &[Bytes],
     before: usize,
     ends: [(&str, End); 2],
-) -> Result<(std::ops::Range<usize>, End, usize), CommandError> {
+) -> CommandResult<(std::ops::Range<usize>, End, usize)> {
     let first = before + 2;
     let error = "ERR numkeys should be greater than 0";
     let keys = bounded(&args[first - 1], 1.., error)? as usize;

@@ -58,7 +58,7 @@ const COUNTED_MIN: usize = 1000;
 /// An interval of places, `[from, to)`.
 type Interval = (Vec<u8>, Vec<u8>);
 
-fn parse_score(text: &[u8]) -> Result<(f64, bool), CommandError> {
+fn parse_score(text: &[u8]) -> CommandResult<(f64, bool)> {
     let (excluded, text) = match text {
         [b'(', rest @ ..] => (true, rest),
         text => (false, text),
@@ -68,7 +68,7 @@ fn parse_score(text: &[u8]) -> Result<(f64, bool), CommandError> {
     Ok((bound, excluded))
 }
 
-fn parse_lex(text: &Bytes) -> Result<LexBound, CommandError> {
+fn parse_lex(text: &Bytes) -> CommandResult<LexBound> {
     match &text[..] {
         b"-" => Ok(LexBound::Lowest),
         b"+" => Ok(LexBound::Highest),
@@ -81,7 +81,7 @@ fn parse_lex(text: &Bytes) -> Result<LexBound, CommandError> {
 }
 
 impl ZrangeBounds {
-    fn parse(by: ZrangeKind, min: &Bytes, max: &Bytes) -> Result<ZrangeBounds, CommandError> {
+    fn parse(by: ZrangeKind, min: &Bytes, max: &Bytes) -> CommandResult<ZrangeBounds> {
         Ok(match by {
             ZrangeKind::Rank => ZrangeBounds::Rank(integer(min)?, integer(max)?),
             ZrangeKind::Score => ZrangeBounds::Score(parse_score(min)?, parse_score(max)?),
@@ -238,7 +238,7 @@ fn parse(
     mut by: Option<ZrangeKind>,
     mut reverse: Option<bool>,
     storing: bool,
-) -> Result<ZrangeQuery, CommandError> {
+) -> CommandResult<ZrangeQuery> {
     let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
     let mut rest = args[at + 3..].iter();
     while let Some(option) = rest.next() {

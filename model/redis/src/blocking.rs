@@ -93,10 +93,8 @@ pub fn pops(spec: &CommandSpec) -> bool {
 
 /// The record keys whose writes may give a blocking command something.
 pub fn sources(spec: &CommandSpec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
-    let moves = matches!(
-        spec.plan,
-        CrossRangePlan::MoveElement | CrossRangePlan::MoveLastElement
-    );
+    use CrossRangePlan::{MoveElement, MoveLastElement};
+    let moves = matches!(spec.plan, MoveElement | MoveLastElement);
     let keys = spec::keys(spec, args).take(if moves { 1 } else { usize::MAX });
     keys.map(|index| keys::record_key(db, &args[index]))
         .collect()

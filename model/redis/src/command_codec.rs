@@ -138,11 +138,8 @@ pub(crate) fn read_header(
         _ => return Err(CommandDecodeError::Protocol(first)),
     };
     let db = layout.database(number);
-    Ok((
-        protocol,
-        db.ok_or(CommandDecodeError::Database(number))?,
-        length,
-    ))
+    let db = db.ok_or(CommandDecodeError::Database(number))?;
+    Ok((protocol, db, length))
 }
 
 /// First byte of a command that names its author.

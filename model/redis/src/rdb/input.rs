@@ -33,10 +33,8 @@ impl<'a> RdbInput<'a> {
     /// The checksum and the number of all bytes before `rest`.
     pub fn taken(&self, rest: &Bytes) -> (u64, u64) {
         let taken = &self.buffer[..self.buffer.len() - rest.len()];
-        (
-            checksum::extend(self.checksum, taken),
-            self.offset + taken.len() as u64,
-        )
+        let offset = self.offset + taken.len() as u64;
+        (checksum::extend(self.checksum, taken), offset)
     }
 
     /// Adds to `rest` until it has `count` bytes, or the source ends. A damaged length takes no more memory than the file has bytes.

@@ -166,10 +166,8 @@ fn unpack(stack: &LuaStack) -> CostCheckResult {
     let Some(length) = stack.length(1) else {
         return Ok(());
     };
-    let (first, last) = (
-        stack.integer(2).unwrap_or(1),
-        stack.integer(3).unwrap_or(length),
-    );
+    let first = stack.integer(2).unwrap_or(1);
+    let last = stack.integer(3).unwrap_or(length);
     // The interpreter counts the results in 32 bits, and writes beyond its stack if that overflows.
     let fit = i32::try_from(first).and(i32::try_from(last)).is_ok();
     if !fit || last - first >= 1_000_000 {

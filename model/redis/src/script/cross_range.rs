@@ -97,19 +97,15 @@ impl CrossRangeScript {
 
     /// Says whether the replies may be predictions. Then they come at once, and the script's steps are bounded for its whole run. It
     /// [is slow](ScriptProgress::IsSlow) instead of writing to the node's log.
-    pub fn speculative(self, is_speculative: bool) -> Self {
-        CrossRangeScript {
-            is_speculative,
-            ..self
-        }
+    pub fn speculative(mut self, is_speculative: bool) -> Self {
+        self.is_speculative = is_speculative;
+        self
     }
 
     /// Says whether somebody sees all commands. Then those that the script calls come with its reply.
-    pub fn monitored(self, is_monitored: bool) -> Self {
-        CrossRangeScript {
-            is_monitored,
-            ..self
-        }
+    pub fn monitored(mut self, is_monitored: bool) -> Self {
+        self.is_monitored = is_monitored;
+        self
     }
 
     /// Runs the script up to the first command that has no reply yet. `is_offloaded`: nobody waits for this thread.

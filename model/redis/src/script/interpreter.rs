@@ -12,6 +12,7 @@ use super::convert;
 use super::coroutines::SPARES_MAX;
 use super::cross_range::STEPS_BESIDE_OTHERS;
 use super::kill::SlowScriptStart;
+use super::lua_function::{lift, native, LuaArguments};
 use super::ScriptSource;
 use crate::command_codec::RespVersion;
 use crate::layout::keys::DatabaseSet;
@@ -407,11 +408,7 @@ impl LuaInterpreter {
         let natives = natives(&lua, &now, &json)?;
         allowlist::apply(&lua)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=redis");
-        let parts = (
-            natives.clone(),
-            super::lua_function::lift(&lua)?,
-            Value::NULL,
-        );
+        let parts = (natives.clone(), lift(&lua)?, Value::NULL);
         let (globals, run, load) = prelude.call::<(Table, Function, Function)>(parts)?;
         // What scripts load at run time sees the same globals as they do.
         lua.set_globals(globals.raw_get("_G")?)?;
@@ -780,15 +777,12 @@ fn natives(
     };
     natives.raw_set("setresp", lua.create_function(setresp)?)?;
     let set = now.clone();
-    let seed = move |lua: &Lua, args: super::lua_function::LuaArguments<'_>| {
+    let seed = move |lua: &Lua, args: LuaArguments<'_>| {
         let seed = args.number(lua, 0)? as i64 as u32;
         set.random.set(u64::from(seed) << 16 | 0x330e);
         Ok(Value::Nil)
     };
-    natives.raw_set(
-        "randomseed",
-        super::lua_function::native(lua, "randomseed", seed)?,
-    )?;
+    natives.raw_set("randomseed", native(lua, "randomseed", seed)?)?;
     let set = now.clone();
     let random = move |_: &Lua, (): ()| {
         // The generator of POSIX's `lrand48`, as in Redis.

@@ -67,10 +67,8 @@ pub(crate) fn evaluate(call: &mut CommandCall, kind: ValueKind) -> CommandResult
         last = hash;
         let is_match = |p: &GlobPattern<'_>| p.matches(member, &|steps| txn.spend(steps));
         if pattern.as_ref().is_none_or(is_match) {
-            found.push((
-                Bytes::copy_from_slice(member),
-                Bytes::copy_from_slice(value),
-            ));
+            let member = Bytes::copy_from_slice(member);
+            found.push((member, Bytes::copy_from_slice(value)));
         }
         ControlFlow::Continue(())
     };

@@ -33,10 +33,8 @@ fn inspect(
     instead: impl FnOnce(JsonInspectError<'_>, &JsonPath) -> TypeResult<Option<Bytes>>,
 ) -> CommandResult {
     let stored = call.document(key_at)?;
-    let (work, mut reply) = (
-        JsonWorkBudget::of(call.txn),
-        ReplyWriter::new(call.protocol),
-    );
+    let work = JsonWorkBudget::of(call.txn);
+    let mut reply = ReplyWriter::new(call.protocol);
     let path = JsonPath::read(&work, path_at(call.args, key_at + 1))?;
     let instead = |lack: JsonInspectError<'_>| -> CommandResult {
         Ok(instead(lack, &path)?.unwrap_or_else(|| reply::nil(call.protocol)))

@@ -54,11 +54,8 @@ const NO_KEY: CommandError =
 
 /// Parses a document, and [announces](rangekv_model::memory::make) its memory. `None` if it is malformed or beyond the limits.
 pub fn parse(text: &[u8]) -> Option<Json> {
-    Some(
-        ParsedJson::read(&JsonWorkBudget::default(), text)
-            .ok()?
-            .json,
-    )
+    let parsed = ParsedJson::read(&JsonWorkBudget::default(), text);
+    Some(parsed.ok()?.json)
 }
 
 /// Sets `key` to the document of a `RESTORE`.

@@ -147,10 +147,8 @@ fn parse_parts(text: &[u8], missing: u64) -> Option<StreamId> {
         let ms = number(text)?;
         return Some(StreamId { ms, seq: missing });
     };
-    Some(StreamId {
-        ms: number(&text[..dash])?,
-        seq: number(&text[dash + 1..])?,
-    })
+    let (ms, seq) = (number(&text[..dash])?, number(&text[dash + 1..])?);
+    Some(StreamId { ms, seq })
 }
 
 /// An unsigned number. As in Redis, a plus sign and zeros may precede it.

@@ -66,10 +66,8 @@ impl DatabaseLayout {
     /// The database with this number; `None` if it is out of range.
     pub fn database(self, number: impl TryInto<u8>) -> Option<Database> {
         let number = number.try_into().ok().filter(|it| *it <= self.last())?;
-        Some(Database {
-            number,
-            layout: self,
-        })
+        let layout = self;
+        Some(Database { number, layout })
     }
 
     /// All databases, in ascending order.

@@ -424,11 +424,9 @@ impl<'a> Txn<'a> {
     }
 
     /// Sets the subscription mask: what others want to know of the evaluation, in bits that the model defines. 0 = nothing.
-    pub fn with_subscriptions(self, subscriptions: u32) -> Self {
-        Txn {
-            subscriptions,
-            ..self
-        }
+    pub fn with_subscriptions(mut self, subscriptions: u32) -> Self {
+        self.subscriptions = subscriptions;
+        self
     }
 
     /// Says how many evaluations of this leader had the same [time](EvalContext::now_ms) before this one. Each counts as a
@@ -482,11 +480,9 @@ impl<'a> Txn<'a> {
 
     /// Says whether the disk has free space. If not, a command that calls others may only call those that
     /// [may not grow](Evaluator::may_grow).
-    pub fn with_disk_space(self, has_disk_space: bool) -> Self {
-        Txn {
-            has_disk_space,
-            ..self
-        }
+    pub fn with_disk_space(mut self, has_disk_space: bool) -> Self {
+        self.has_disk_space = has_disk_space;
+        self
     }
 
     /// Whether the disk has free space.
@@ -603,11 +599,9 @@ impl<'a> Txn<'a> {
     }
 
     /// Adds the leader's memory of writes, which exists only on the leader's worker.
-    pub fn with_watches(self, watches: &'a dyn WatchTracker) -> Self {
-        Txn {
-            watches: Some(watches),
-            ..self
-        }
+    pub fn with_watches(mut self, watches: &'a dyn WatchTracker) -> Self {
+        self.watches = Some(watches);
+        self
     }
 
     /// From this evaluation on, the leader remembers writes to `lock_key`. Returns the evaluation's stamp. Outside
@@ -937,10 +931,8 @@ pub trait Evaluator: Send + Sync {
     /// For statistics: each use of a lock key by a command without [parts](Self::parts), and whether that may write. `writes` says so of
     /// the whole request.
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
-        self.named(command)
-            .into_iter()
-            .map(|lock_key| (lock_key, writes))
-            .collect()
+        let named = self.named(command).into_iter();
+        named.map(|lock_key| (lock_key, writes)).collect()
     }
 
     /// Whether a command scans all records of its range. In a transaction, it then has the range to itself while it

@@ -48,10 +48,7 @@ pub fn spend(steps: u64) {
 
 fn check() {
     time_budget::check();
-    if DEADLINE_NS
-        .get()
-        .is_some_and(|it| time_budget::now_ns() >= it)
-    {
+    if matches!(DEADLINE_NS.get(), Some(deadline) if time_budget::now_ns() >= deadline) {
         resume_unwind(Box::new(TimeoutPanic));
     }
     if SPENT.get() > STEPS_MAX.get() {

@@ -329,10 +329,8 @@ fn describe(reply: &mut ReplyWriter, function: &RegisteredFunction) {
     reply.bulk(b"description");
     reply.bulk_or_nil(function.description.as_ref());
     let flags = FLAGS.iter().enumerate();
-    let flags: Vec<&str> = flags
-        .filter(|(at, _)| function.flags >> at & 1 == 1)
-        .map(|(_, flag)| *flag)
-        .collect();
+    let set = flags.filter(|(at, _)| function.flags >> at & 1 == 1);
+    let flags: Vec<&str> = set.map(|(_, flag)| *flag).collect();
     reply.bulk(b"flags").set(flags.len());
     for flag in flags {
         reply.simple(flag);

@@ -189,9 +189,8 @@ fn may_grow(args: &[Bytes]) -> bool {
         return internal.may_grow(args);
     }
     spec::lookup(name).is_some_and(|spec| {
-        let has_writing_subcommands = spec
-            .flags
-            .contains(CommandFlags::WRITE.and(CommandFlags::CONTAINER));
+        let writing_container = CommandFlags::WRITE.and(CommandFlags::CONTAINER);
+        let has_writing_subcommands = spec.flags.contains(writing_container);
         let sub = has_writing_subcommands.then(|| subcommands::named(spec, args));
         let flags = sub.flatten().map_or(spec.flags, |sub| sub.flags);
         flags.contains(CommandFlags::DENYOOM) || matches!(spec.plan, CrossRangePlan::Transfer(_))

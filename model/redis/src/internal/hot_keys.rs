@@ -39,10 +39,8 @@ pub(crate) fn parts(command: &DecodedCommand, reply: &Bytes) -> Vec<(Bytes, Byte
 }
 
 /// See [`Evaluator::accesses`](rangekv_model::eval::Evaluator::accesses).
-pub(crate) fn of(
-    DecodedCommand { db, args, .. }: &DecodedCommand,
-    writes: bool,
-) -> Vec<(Bytes, bool)> {
+pub(crate) fn of(command: &DecodedCommand, writes: bool) -> Vec<(Bytes, bool)> {
+    let DecodedCommand { db, args, .. } = command;
     let read = |key: &Bytes| (record_key(*db, key), false);
     match InternalCommand::parse(&args[0]) {
         // Without commands, it only checks that the keys of an earlier read are unchanged.

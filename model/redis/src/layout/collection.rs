@@ -21,7 +21,7 @@ use super::keys;
 use super::meta::{CollectionMeta, ObjectEncoding, NO_VERSION};
 use super::packed::{self, ElementOrder, PackedElements};
 use super::value::{ValueKind, ValueRecord};
-use crate::call::CommandCall;
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::EventClasses;
@@ -56,11 +56,7 @@ pub(crate) struct Collection {
 
 impl CommandCall<'_, '_> {
     /// The collection at a record key, if there is one; an error if something else is there.
-    pub fn open(
-        &mut self,
-        key: &Bytes,
-        kind: ValueKind,
-    ) -> Result<Option<Collection>, CommandError> {
+    pub fn open(&mut self, key: &Bytes, kind: ValueKind) -> CommandResult<Option<Collection>> {
         let Some(value) = self.read(key) else {
             return Ok(None);
         };
@@ -69,11 +65,7 @@ impl CommandCall<'_, '_> {
     }
 
     /// As [`open`](Self::open), for the key at `index` of the arguments.
-    pub fn open_at(
-        &mut self,
-        index: usize,
-        kind: ValueKind,
-    ) -> Result<Option<Collection>, CommandError> {
+    pub fn open_at(&mut self, index: usize, kind: ValueKind) -> CommandResult<Option<Collection>> {
         self.open(&self.key(index), kind)
     }
 
@@ -82,7 +74,7 @@ impl CommandCall<'_, '_> {
         &mut self,
         indexes: std::ops::Range<usize>,
         kind: ValueKind,
-    ) -> Result<Option<(usize, Collection)>, CommandError> {
+    ) -> CommandResult<Option<(usize, Collection)>> {
         for index in indexes {
             if let Some(found) = self.open_at(index, kind)? {
                 return Ok(Some((index, found)));
@@ -92,11 +84,7 @@ impl CommandCall<'_, '_> {
     }
 
     /// As [`open`](Self::open), or an empty collection.
-    pub fn open_or_create(
-        &mut self,
-        key: &Bytes,
-        kind: ValueKind,
-    ) -> Result<Collection, CommandError> {
+    pub fn open_or_create(&mut self, key: &Bytes, kind: ValueKind) -> CommandResult<Collection> {
         let found = self.open(key, kind)?;
         Ok(found.unwrap_or_else(|| self.create(key, kind)))
     }

@@ -24,7 +24,7 @@
 
 use super::keys;
 use super::value::{self, ValueKind, ValueRecord, RAW};
-use crate::call::CommandCall;
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::reply::{self, ReplyWriter};
@@ -238,7 +238,7 @@ impl<'k> StoredString<'k> {
     }
 
     /// Writes the same string, with its expiry, under another record key.
-    pub fn copy_to(&self, call: &mut CommandCall, to: Bytes) -> Result<(), CommandError> {
+    pub fn copy_to(&self, call: &mut CommandCall, to: Bytes) -> CommandResult<()> {
         let Some(from) = self.large else {
             call.put(to, self.value.with_expiry(self.value.expires_at_ms));
             return Ok(());
@@ -364,7 +364,7 @@ impl StringEdit {
     }
 
     /// Writes the changes. For `OBJECT ENCODING`, the string counts as edited.
-    pub fn save(mut self, call: &mut CommandCall) -> Result<(), CommandError> {
+    pub fn save(mut self, call: &mut CommandCall) -> CommandResult<()> {
         self.chunks.retain(|_, chunk| chunk.changed);
         let before = match &self.source {
             StringSource::Whole(bytes) if !self.is_cut(bytes, CHUNK_BYTES) => {
@@ -413,7 +413,7 @@ impl StringEdit {
         self,
         call: &mut CommandCall,
         before: Option<LargeStringMeta>,
-    ) -> Result<(), CommandError> {
+    ) -> CommandResult<()> {
         let length = self.length;
         let large = match before {
             Some(before) => LargeStringMeta { length, ..before },
@@ -447,7 +447,7 @@ impl StringEdit {
         call: &mut CommandCall,
         large: LargeStringMeta,
         removes: bool,
-    ) -> Result<(), CommandError> {
+    ) -> CommandResult<()> {
         for (number, mut chunk) in self.chunks {
             let key = large.chunk_key(&self.key, number);
             chunk.bytes.truncate(trimmed(&chunk.bytes));
@@ -498,7 +498,7 @@ pub(crate) fn add_chunks(
     key: &Bytes,
     large: LargeStringMeta,
     bytes: &[u8],
-) -> Result<(), CommandError> {
+) -> CommandResult<()> {
     let length = large.length + bytes.len() as u64;
     let mut edit = StringEdit::new(key, None, length);
     edit.source = StringSource::Chunks(large);
@@ -513,7 +513,7 @@ pub(crate) fn put_chunks(
     key: Bytes,
     expires_at_ms: Option<u64>,
     large: LargeStringMeta,
-) -> Result<(), CommandError> {
+) -> CommandResult<()> {
     let record = large.record(expires_at_ms);
     if large.length > WHOLE_BYTES_MAX as u64 {
         call.put(key, record);
@@ -558,7 +558,7 @@ impl CommandCall<'_, '_> {
         key: Bytes,
         expires_at_ms: Option<u64>,
         bytes: &Bytes,
-    ) -> Result<(), CommandError> {
+    ) -> CommandResult<()> {
         if bytes.len() > WHOLE_BYTES_MAX {
             let mut edit = StringEdit::new(&key, None, bytes.len() as u64);
             edit.expires_at_ms = expires_at_ms;

@@ -92,10 +92,7 @@ pub(crate) fn check(payload: &Bytes) -> Result<(Bytes, u16), CommandError> {
 }
 
 /// The value in a payload. A payload is read whole or not at all: the error says what RangeKV can't hold.
-pub(crate) fn value(
-    payload: &Bytes,
-    spend: read::WorkCallback<'_>,
-) -> Result<RdbValue, CommandError> {
+pub(crate) fn value(payload: &Bytes, spend: read::WorkCallback<'_>) -> read::RdbResult<RdbValue> {
     let (payload, version) = check(payload)?;
     let mut reader = RdbReader::new(payload, spend);
     let (kind, mut whole) = (reader.byte()?, None);

@@ -111,7 +111,7 @@ pub(crate) fn write_suggestion(text: &[u8], score: f32, payload: &[u8], out: &mu
 }
 
 /// Reads a value behind its id.
-pub(super) fn read(id: ModuleId, reader: &mut RdbReader, emit: ContentSink<'_>) -> RdbResult<()> {
+pub(super) fn read(id: ModuleId, reader: &mut RdbReader, emit: ContentSink) -> RdbResult<()> {
     if !id.is_supported() {
         return Err(UNSUPPORTED);
     }

@@ -39,7 +39,7 @@ impl RdbValue {
         }
     }
 
-    pub(super) fn emit_unless_empty(self, emit: ContentSink<'_>) -> RdbResult<()> {
+    pub(super) fn emit_unless_empty(self, emit: ContentSink) -> RdbResult<()> {
         match &self {
             RdbValue::List(elements) | RdbValue::Set(elements) if elements.is_empty() => Ok(()),
             RdbValue::Hash(fields) if fields.is_empty() => Ok(()),
@@ -274,7 +274,7 @@ impl<'a> RdbReader<'a> {
     }
 
     /// A string of any length.
-    fn string(&mut self, emit: ContentSink<'_>) -> RdbResult<()> {
+    fn string(&mut self, emit: ContentSink) -> RdbResult<()> {
         match self.prefix()? {
             RdbLengthPrefix::Length(mut left) if left > self.chunk_bytes as u64 => {
                 while left > 0 {
@@ -297,7 +297,7 @@ impl<'a> RdbReader<'a> {
         &mut self,
         mut from: usize,
         mut to: usize,
-        emit: ContentSink<'_>,
+        emit: ContentSink,
     ) -> RdbResult<()> {
         let (mut compressed, mut output) = (Vec::new(), Vec::new());
         while from > 0 {
@@ -326,7 +326,7 @@ impl<'a> RdbReader<'a> {
     /// A number, and so many parts of a collection. `part` reads one of them, and adds its elements.
     pub(super) fn parts<T>(
         &mut self,
-        (content, emit): (fn(Vec<T>) -> RdbValue, ContentSink<'_>),
+        (content, emit): (fn(Vec<T>) -> RdbValue, ContentSink),
         mut part: impl FnMut(&mut Self, &mut Vec<T>) -> RdbResult<()>,
     ) -> RdbResult<()> {
         let mut elements = Vec::new();
@@ -348,7 +348,7 @@ impl<'a> RdbReader<'a> {
     /// The elements of a string that holds a whole collection.
     fn all_of(
         &mut self,
-        read: fn(Bytes, &mut ElementBuffer<'_>) -> RdbResult<()>,
+        read: fn(Bytes, &mut ElementBuffer) -> RdbResult<()>,
     ) -> RdbResult<Vec<Bytes>> {
         read(self.text()?, &mut self.elements)?;
         Ok(std::mem::take(&mut self.elements.found))
@@ -359,7 +359,7 @@ impl<'a> RdbReader<'a> {
         &mut self,
         kind: u8,
         is_of_valkey: bool,
-        emit: ContentSink<'_>,
+        emit: ContentSink,
     ) -> RdbResult<()> {
         let element = |this: &mut Self, all: &mut Vec<Bytes>| this.element().map(|it| all.push(it));
         let whole = match kind {

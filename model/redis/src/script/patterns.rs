@@ -10,6 +10,7 @@ use super::allowlist::work_on;
 use super::interpreter::{work, WORK_PER_STEP};
 use super::metering::{CostCheckResult, LuaStack};
 use std::cell::Cell;
+use std::ffi::CStr;
 
 /// Frames that a search may need, one for each repetition or capture that is being tried.
 const DEPTH_MAX: usize = 1_000;
@@ -144,11 +145,7 @@ struct LuaPatternMatcher<'a> {
 }
 
 /// Makes the search, and counts its work. Returns the number of matches.
-fn search(
-    text: &[u8],
-    pattern: &[u8],
-    wanted: LuaMatchMode,
-) -> Result<usize, &'static std::ffi::CStr> {
+fn search(text: &[u8], pattern: &[u8], wanted: LuaMatchMode) -> Result<usize, &'static CStr> {
     let pattern = until_zero(pattern);
     let is_anchored = wanted.may_anchor && pattern.first() == Some(&b'^');
     let mut search = LuaPatternMatcher {
@@ -369,9 +366,7 @@ impl LuaPatternMatcher<'_> {
 
     fn fits_at(&self, at: usize, p: usize, end: usize) -> bool {
         self.count(end - p);
-        self.text
-            .get(at)
-            .is_some_and(|byte| self.fits(*byte, p, end))
+        matches!(self.text.get(at), Some(byte) if self.fits(*byte, p, end))
     }
 
     /// Whether the item `[p, end)` of the pattern matches `byte`.

@@ -13,7 +13,7 @@ use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::collection::Collection;
 use crate::layout::meta::ObjectEncoding;
-use crate::layout::position::{self, ListEnd};
+use crate::layout::position::{self, ListEnd, PositionedElement};
 use crate::layout::value::ValueKind;
 use crate::number::{integer, integer_within, positive, range_within};
 use crate::rdb::{kind, RdbWriter};
@@ -130,11 +130,7 @@ pub(crate) fn lrange(call: &mut CommandCall) -> CommandResult {
 }
 
 /// The element at an index as typed. Negative indexes count from the end.
-fn at_index(
-    call: &CommandCall,
-    list: &Collection,
-    index: i64,
-) -> Option<position::PositionedElement> {
+fn at_index(call: &CommandCall, list: &Collection, index: i64) -> Option<PositionedElement> {
     let (index, _) = range_within(index, index, list.meta.size)?;
     position::range(list, &*call.txn, index, index).pop()
 }

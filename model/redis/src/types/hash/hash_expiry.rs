@@ -450,9 +450,7 @@ pub(crate) fn hsetex(call: &mut CommandCall) -> CommandResult {
     if wanted.is_some_and(|wanted| !fields.all(|field| exists(field) == wanted)) {
         return Ok(reply::int(0));
     }
-    let is_over = options
-        .expiry
-        .is_some_and(|at| at <= call.expired_until_ms());
+    let is_over = matches!(options.expiry, Some(at) if at <= call.expired_until_ms());
     if is_over && hash.len() == 0 {
         // Redis creates the hash, sets the fields, and removes them again.
         call.notify(EventClasses::NEW, "new", 1);

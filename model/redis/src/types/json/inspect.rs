@@ -195,9 +195,8 @@ pub(super) fn write_resp(
         Json::String(text) => reply.bulk(text.as_bytes()),
         Json::Array(elements) => {
             reply.array(1 + elements.len()).simple("[");
-            return elements
-                .iter()
-                .try_for_each(|it| write_resp(work, it, reply));
+            let write = |element| write_resp(work, element, reply);
+            return elements.iter().try_for_each(write);
         }
         Json::Object(members) => {
             reply.array(1 + 2 * members.len()).simple("{");

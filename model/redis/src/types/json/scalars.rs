@@ -30,9 +30,8 @@ impl JsonArithmeticOp {
                     right.try_into().ok().and_then(|it| left.checked_pow(it))
                 }
             };
-            return Ok(result
-                .ok_or(CommandError::Of("ERR numeric overflow"))?
-                .into());
+            let result = result.ok_or(CommandError::Of("ERR numeric overflow"))?;
+            return Ok(result.into());
         }
         let [left, right] = [left, right].map(|it| it.as_f64().unwrap_or(f64::NAN));
         let result = match self {

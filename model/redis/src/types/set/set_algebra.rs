@@ -76,9 +76,8 @@ fn open_all(
     call: &mut CommandCall,
     indexes: std::ops::Range<usize>,
 ) -> CommandResult<Vec<Option<Collection>>> {
-    indexes
-        .map(|index| call.open_at(index, ValueKind::Set))
-        .collect()
+    let sets = indexes.map(|index| call.open_at(index, ValueKind::Set));
+    sets.collect()
 }
 
 /// Visiting a record is so many times faster than looking it up.

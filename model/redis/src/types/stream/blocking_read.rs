@@ -90,9 +90,8 @@ fn blocking_args(args: &[Bytes]) -> Option<XreadArgs<'_>> {
 
 /// An `XREADGROUP` with `BLOCK`, without that option. A range answers both alike. `None` for any other command.
 pub fn without_block(args: &[Bytes]) -> Option<Vec<Bytes>> {
-    let at = blocking_args(args)
-        .filter(|it| it.group.is_some())?
-        .block_at;
+    let parsed = blocking_args(args).filter(|it| it.group.is_some())?;
+    let at = parsed.block_at;
     Some([&args[..at], &args[at + 2..]].concat())
 }
 

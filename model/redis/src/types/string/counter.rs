@@ -36,9 +36,8 @@ pub(crate) fn incrby(call: &mut CommandCall) -> CommandResult {
 /// `DECRBY key decrement`.
 pub(crate) fn decrby(call: &mut CommandCall) -> CommandResult {
     let by = integer(&call.args[2])?;
-    let by = by
-        .checked_neg()
-        .ok_or(CommandError::Of("ERR decrement would overflow"))?;
+    let overflow = CommandError::Of("ERR decrement would overflow");
+    let by = by.checked_neg().ok_or(overflow)?;
     incr(call, by)
 }
 

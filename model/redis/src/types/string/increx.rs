@@ -116,11 +116,7 @@ trait IncrexNumber: Copy + PartialOrd {
     fn add_to(self, reply: &mut ReplyWriter);
 }
 
-fn add<N: IncrexNumber>(
-    call: &mut CommandCall,
-    options: &IncrexOptions<'_>,
-    by: N,
-) -> CommandResult {
+fn add<N: IncrexNumber>(call: &mut CommandCall, options: &IncrexOptions, by: N) -> CommandResult {
     let (lower, upper) = options.bounds::<N>()?;
     if options.keeps_expiry && options.expiry.is_none() {
         return Err(CommandError::Of("ERR ENX flag requires an expiration"));

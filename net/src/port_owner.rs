@@ -41,11 +41,7 @@ impl fmt::Display for PortHolder {
 /// Finds the holder of `port`.
 pub fn holder(port: u16) -> PortHolder {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|file| fs::read_to_string(file).ok());
-    let sockets: Vec<ProcNetSocket> = tables
-        .iter()
-        .flatten()
-        .flat_map(|table| sockets(table, port))
-        .collect();
+    let sockets = Vec::from_iter(tables.iter().flatten().flat_map(|it| sockets(it, port)));
     match sockets.iter().find(|s| s.listens).or(sockets.first()) {
         Some(socket) if !socket.listens => PortHolder::Connection(process(socket.inode)),
         Some(socket) => PortHolder::Listener(process(socket.inode)),
@@ -80,10 +76,8 @@ fn process(inode: u64) -> Option<PortOwnerProcess> {
     let all = fs::read_dir("/proc").ok()?.flatten();
     let mut pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     let pid = pids.find(|pid| {
-        let open = fs::read_dir(format!("/proc/{pid}/fd"))
-            .into_iter()
-            .flatten()
-            .flatten();
+        let listing = fs::read_dir(format!("/proc/{pid}/fd"));
+        let open = listing.into_iter().flatten().flatten();
         let mut links = open.filter_map(|entry| fs::read_link(entry.path()).ok());
         links.any(|target| target.as_os_str() == link.as_str())
     })?;

@@ -84,10 +84,8 @@ impl CpuLimit {
         let text = fs::read_to_string(quota_file).ok()?;
         let mut words = text.split_whitespace();
         let quota_us: u64 = words.next()?.parse().ok()?;
-        let period = words
-            .next()
-            .map(String::from)
-            .or_else(|| beside("cpu.cfs_period_us"));
+        let period = words.next().map(String::from);
+        let period = period.or_else(|| beside("cpu.cfs_period_us"));
         let period_us: u64 = period?.trim().parse().ok()?;
         let stat = beside("cpu.stat").unwrap_or_default();
         let periods = stat

@@ -127,10 +127,8 @@ pub struct StoreJournals {
 }
 
 fn bounds_of(range: &RangeDescriptor) -> Bounds {
-    (
-        Bytes::copy_from_slice(meta::user_start(&range.start)),
-        range.end.clone(),
-    )
+    let start = Bytes::copy_from_slice(meta::user_start(&range.start));
+    (start, range.end.clone())
 }
 
 impl StoreJournals {
@@ -210,10 +208,7 @@ impl WrittenKeysJournal for JournalHandle {
         let is_held = |lock_key: &Bytes| self.store.shared.marks.is_held(lock_key);
         let (earlier, end, number) = self.with(|journal, number| {
             // Held lock keys don't count, or they could keep all others waiting.
-            let mut free = journal
-                .lock_keys
-                .keys()
-                .filter(|lock_key| !is_held(lock_key));
+            let mut free = journal.lock_keys.keys().filter(|it| !is_held(it));
             let end = free.nth(settled_max).cloned();
             let end = end.map_or(Unbounded, Excluded);
             let first = journal

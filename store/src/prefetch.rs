@@ -66,10 +66,8 @@ impl LocalReader {
         {
             return None;
         }
-        let mut lock_keys = self
-            .evaluators
-            .get(request.evaluator)?
-            .named(&request.command);
+        let evaluator = self.evaluators.get(request.evaluator)?;
+        let mut lock_keys = evaluator.named(&request.command);
         lock_keys.truncate(LOCK_KEYS_MAX);
         Some(lock_keys)
     }

@@ -155,12 +155,8 @@ impl RaftStorage {
     /// Stores the hard state that was handed to the log. The term never goes back
     /// (votes-never-forgotten, I7).
     pub fn set_hard_state(&mut self, hs: HardState) {
-        assert!(
-            hs.term >= self.hard_state.term,
-            "term regression {} → {}",
-            self.hard_state.term,
-            hs.term
-        );
+        let (from, to) = (self.hard_state.term, hs.term);
+        assert!(to >= from, "term regression {from} → {to}");
         self.hard_state = hs;
     }
 
@@ -187,23 +183,13 @@ impl RaftStorage {
     /// Appends entries. Truncates the log from the first one's index.
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
+        let (at, last) = (first.index, self.last());
+        let (truncated, applied) = (self.truncated_index, self.applied.index);
+        assert!(at > truncated, "append at {at} below {truncated}");
+        assert!(at <= last + 1, "gap: append at {at} after {last}");
         assert!(
-            first.index > self.truncated_index,
-            "append at {} below {}",
-            first.index,
-            self.truncated_index
-        );
-        assert!(
-            first.index <= self.last() + 1,
-            "gap: append at {} after {}",
-            first.index,
-            self.last()
-        );
-        assert!(
-            first.index > self.applied.index,
-            "append at {} would replace applied entry {}",
-            first.index,
-            self.applied.index
+            at > applied,
+            "append at {at} would replace applied entry {applied}"
         );
         let keep = (first.index - self.truncated_index - 1) as usize;
         for dropped in self.entries.drain(keep..) {

@@ -265,11 +265,8 @@ impl StoreShared {
                 ..Default::default()
             })
         };
-        self.cells
-            .write()
-            .entry(range)
-            .or_insert_with(fresh)
-            .clone()
+        let mut cells = self.cells.write();
+        cells.entry(range).or_insert_with(fresh).clone()
     }
 
     /// Removes the cell of a replica that is gone, and ends its lease (lease-ends-first, I8).
@@ -287,12 +284,9 @@ impl StoreShared {
 
     /// Descriptors and leaders of all initialised replicas, by range id.
     pub fn routes(&self) -> Vec<Route> {
-        self.cells
-            .read()
-            .values()
-            .filter_map(|c| c.route())
-            .map(|r| (*r).clone())
-            .collect()
+        let cells = self.cells.read();
+        let routes = cells.values().filter_map(|c| c.route());
+        routes.map(|r| (*r).clone()).collect()
     }
 
     /// Reads answered on the callers' own threads since the start.

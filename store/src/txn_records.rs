@@ -99,11 +99,8 @@ pub fn lock(
 pub fn unpack(anchor: &Bytes, record: &mut LockRecord) -> Vec<(Bytes, LockRecord)> {
     let mut unpacked = Vec::with_capacity(record.packed.len());
     for packed in record.packed.drain(..) {
-        record
-            .participant
-            .get_or_insert_default()
-            .lock_keys
-            .push(packed.lock_key.clone());
+        let participant = record.participant.get_or_insert_default();
+        participant.lock_keys.push(packed.lock_key.clone());
         let lock = LockRecord {
             is_locked: true,
             is_written: !packed.writes.is_empty(),

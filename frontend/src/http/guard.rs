@@ -63,10 +63,8 @@ async fn pass(
 impl From<AccessRefusal> for HttpError {
     fn from(refusal: AccessRefusal) -> Self {
         match refusal {
-            AccessRefusal::Unknown(why) => HttpError::Unauthorized(why),
-            AccessRefusal::Connection(why) | AccessRefusal::Denied(why) => {
-                HttpError::Forbidden(why)
-            }
+            AccessRefusal::Unknown(why) => Self::Unauthorized(why),
+            AccessRefusal::Connection(why) | AccessRefusal::Denied(why) => Self::Forbidden(why),
         }
     }
 }

@@ -59,10 +59,8 @@ impl StatusCache {
     /// A snapshot that is at most [`AGE_MAX`] old.
     pub async fn get(&self, node: &RunningNode) -> Result<Arc<StatusSnapshot>, HttpError> {
         let mut latest = self.latest.lock().await;
-        if let Some((taken, snapshot)) = &*latest {
-            if taken.elapsed() <= AGE_MAX {
-                return Ok(snapshot.clone());
-            }
+        if let Some((_, snapshot)) = latest.as_ref().filter(|(at, _)| at.elapsed() <= AGE_MAX) {
+            return Ok(snapshot.clone());
         }
         let snapshot = Arc::new(StatusSnapshot::take(node).await?);
         *latest = Some((Instant::now(), snapshot.clone()));
@@ -235,10 +233,8 @@ fn databases(range: &RangeInfo) -> Option<[(u8, u16); 2]> {
         end => last.slot_at(end),
     };
     let is_shared = after < keys::SLOTS && is_before_end(&last.header(after));
-    Some([
-        (first.number, first.slot_at(&start)),
-        (last.number, after - u16::from(!is_shared)),
-    ])
+    let (from, to) = (first.slot_at(&start), after - u16::from(!is_shared));
+    Some([(first.number, from), (last.number, to)])
 }
 
 /// The first and last hash slot of database 0 of which the range holds keys; null = none. If a slot is split, two

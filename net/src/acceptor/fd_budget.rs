@@ -107,10 +107,8 @@ impl ConnectionQuota {
 
     /// The limit, if connections are turned away because it is reached.
     pub fn exhausted(&self) -> Option<usize> {
-        self.pool
-            .is_exhausted
-            .load(Relaxed)
-            .then_some(self.pool.limit)
+        let is_exhausted = self.pool.is_exhausted.load(Relaxed);
+        is_exhausted.then_some(self.pool.limit)
     }
 
     /// A permit for one descriptor of a link; `None` = there is none left.

@@ -299,12 +299,9 @@ impl AsyncRead for LimitedTcpStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.watch(context)?;
-        let LimitedTcpStream {
-            tcp,
-            auth_state,
-            permit,
-        } = &mut *self;
-        let read = match auth_state {
+        let this = &mut *self;
+        let tcp = &mut this.tcp;
+        let read = match &mut this.auth_state {
             // The rest waits in the kernel: the bytes so far may yet prove who the client is.
             AuthState::Unauthenticated(PreAuthState { bytes_left: 0, .. }) => Poll::Pending,
             AuthState::Unauthenticated(PreAuthState { bytes_left, .. }) => {
@@ -315,7 +312,7 @@ impl AsyncRead for LimitedTcpStream {
             }
             _ => Pin::new(tcp).poll_read(context, buffer),
         };
-        if let (Poll::Ready(_), Some(permit)) = (&read, permit) {
+        if let (Poll::Ready(_), Some(permit)) = (&read, &mut this.permit) {
             permit.note_activity();
         }
         read

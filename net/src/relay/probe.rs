@@ -81,11 +81,8 @@ struct PathHealthHistory {
 
 impl PathHealthHistory {
     fn is_dead_after(&mut self, verdict: PathHealth) -> bool {
-        self.passes = if verdict == PathHealth::Sound {
-            self.passes + 1
-        } else {
-            0
-        };
+        let is_sound = verdict == PathHealth::Sound;
+        self.passes = if is_sound { self.passes + 1 } else { 0 };
         self.rounds_left = match verdict {
             PathHealth::Faulty => ROUNDS_REMEMBERED,
             _ if self.passes >= PROBES => 0,
@@ -210,9 +207,7 @@ async fn probe<F: Future<Output = io::Result<TcpStream>>>(
     let stream = match timeout(answered_within, link::greet(connecting, &hello)).await {
         Ok(Ok(Ok(stream))) => stream,
         Ok(Ok(Err(_))) => return PathProbeResult::Refused,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
-            return PathProbeResult::Refused
-        }
+        Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => return PathProbeResult::Refused,
         Ok(Err(_)) | Err(_) => return PathProbeResult::Unanswered,
     };
     match exchange(stream, STALL_MIN + 2 * began.elapsed()).await {

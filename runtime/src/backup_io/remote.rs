@@ -159,10 +159,8 @@ impl RemoteCluster {
 
     /// Takes over the stores of a description, and connects to them.
     async fn learn(&self, description: &Description) {
-        let stores = description
-            .stores
-            .iter()
-            .map(|it| (StoreId(it.store), it.grpc_address.clone()));
+        let stores = description.stores.iter();
+        let stores = stores.map(|it| (StoreId(it.store), it.grpc_address.clone()));
         let stores: BTreeMap<StoreId, String> = stores.collect();
         let mut connecting = Vec::new();
         {

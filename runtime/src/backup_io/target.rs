@@ -140,10 +140,8 @@ fn directory(path: &Path, create: bool) -> anyhow::Result<(Arc<dyn ObjectStore>,
             .mode(0o700)
             .create(path)?;
     } else if !path.try_exists()? {
-        return Ok((
-            Arc::new(LocalFileSystem::new()),
-            Name::from_absolute_path(path)?,
-        ));
+        let name = Name::from_absolute_path(path)?;
+        return Ok((Arc::new(LocalFileSystem::new()), name));
     }
     std::fs::read_dir(path)?;
     let store = LocalFileSystem::new_with_prefix(path)?.with_automatic_cleanup(true);

@@ -5,6 +5,7 @@ use futures::future::LocalBoxFuture;
 use rangekv_backup::environment::{BackupEnvironment, CallFuture};
 use std::future::Future;
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// It needs a runtime of tokio.
 pub struct TokioEnvironment;
@@ -29,11 +30,7 @@ pub fn begin<T: Send + 'static>(
     late: impl FnOnce() -> String + Send + 'static,
     call: impl Future<Output = Result<T, String>> + Send + 'static,
 ) -> CallFuture<T> {
-    let call = async move {
-        tokio::time::timeout(within, call)
-            .await
-            .map_err(|_| late())?
-    };
+    let call = async move { timeout(within, call).await.map_err(|_| late())? };
     let task = tokio::spawn(call);
     Box::pin(async { task.await.map_err(|error| error.to_string())? })
 }

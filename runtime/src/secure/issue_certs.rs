@@ -144,10 +144,8 @@ fn add_authority(dir: &SecureDir, earlier: &str) -> anyhow::Result<()> {
 /// An authority's name follows from its key. So two authorities never share a name, and the key is enough to sign.
 fn authority(key: &KeyPair) -> CertificateParams {
     let hash = digest(&SHA256, key.public_key_raw());
-    let mut params = named(
-        &format!("RangeKV CA {}", hex(&hash.as_ref()[..8])),
-        AUTHORITY_DAYS,
-    );
+    let common_name = format!("RangeKV CA {}", hex(&hash.as_ref()[..8]));
+    let mut params = named(&common_name, AUTHORITY_DAYS);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

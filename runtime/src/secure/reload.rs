@@ -123,10 +123,8 @@ impl CredentialWatcher {
         let (role, name) = file[TOKEN.len()..]
             .split_once('.')
             .context("expected the name token.ROLE.NAME")?;
-        let principal = role
-            .parse()
-            .and_then(|role| Principal::new(role, name))
-            .map_err(Error::msg)?;
+        let principal = role.parse().and_then(|role| Principal::new(role, name));
+        let principal = principal.map_err(Error::msg)?;
         ensure!(
             principal.role != Role::Store,
             "a store needs a certificate, and can have no token"

@@ -213,10 +213,8 @@ impl SnapshotReceiver {
             }
             received.add(chunk.records.len() as u64);
             // Several senders may each keep their own pace. This store's clients count as well.
-            self.rate_limiter.wait(
-                chunk.records.len() as u64,
-                least_rate(chunk.may_wait).max(chunk.rate_min),
-            );
+            let rate_min = least_rate(chunk.may_wait).max(chunk.rate_min);
+            self.rate_limiter.wait(chunk.records.len() as u64, rate_min);
             if chunk.may_wait && self.engine.has_backlog() {
                 let seconds = chunk.records.len() as f64 / RATE_WITH_BACKLOG;
                 std::thread::sleep(Duration::from_secs_f64(seconds));

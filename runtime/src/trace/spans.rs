@@ -77,11 +77,8 @@ pub fn root(root: RootSpan) -> SpanData {
             Status::error(error)
         }
     };
-    let (trace, id, time) = (
-        trace_id(root.mark),
-        root_id(root.mark),
-        (root.began, root.ended),
-    );
+    let (trace, id) = (trace_id(root.mark), root_id(root.mark));
+    let time = (root.began, root.ended);
     let mut span = span(trace, id, SpanId::INVALID, root.name, time, attributes);
     span.status = status;
     if root.serves {

@@ -526,12 +526,8 @@ impl Replica {
         self.set_merging(None);
         batch.delete(meta::merging_key(self.range));
         meta::put_descriptor(batch, self.id, &union);
-        copy_mark::inherit(
-            &**ctx.engine,
-            batch,
-            [source.id, self.range],
-            self.applied.index,
-        );
+        let ranges = [source.id, self.range];
+        copy_mark::inherit(&**ctx.engine, batch, ranges, self.applied.index);
         batch.put(meta::applied_key(self.range), self.applied.encode());
         if let Some(waiter) = self.take_merge_waiter() {
             completions.push((waiter.sink, waiter.token, Ok(ranges_reply(&[&union]))));

@@ -81,10 +81,8 @@ impl Replica {
         // The replica ids of the right range are in the order of the parent's replicas.
         let place = parent.replicas.iter().position(|r| r.id == self.id);
         let child = place.map(|i| right.replicas[i].id);
-        let destroyed = round
-            .tombstones
-            .get(&right.id)
-            .is_some_and(|t| child.is_none_or(|c| t.replica >= c));
+        let tombstone = round.tombstones.get(&right.id);
+        let destroyed = tombstone.is_some_and(|t| child.is_none_or(|c| t.replica >= c));
         match child {
             Some(child) if !destroyed && !round.merged.contains_key(&right.id) => {
                 let applied = ApplyState {

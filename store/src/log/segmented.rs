@@ -181,10 +181,8 @@ impl<D: LogDisk> SegmentedLog<D> {
         );
         let mut replay = LogReplayState::all(&mut disk)?;
         let recovered = replay.finish()?;
-        let active = replay
-            .segments
-            .last_key_value()
-            .map(|(id, it)| (*id, it.bytes));
+        let active = replay.segments.last_key_value();
+        let active = active.map(|(id, it)| (*id, it.bytes));
         match active {
             Some((segment, offset)) if replay.has_torn_tail => {
                 tracing::info!(
@@ -254,21 +252,15 @@ impl<D: LogDisk> SegmentedLog<D> {
                 "live in segment {id}"
             );
         }
-        assert!(
-            self.synced <= self.written,
-            "synced {} > written {}",
-            self.synced,
-            self.written
-        );
+        let (synced, written) = (self.synced, self.written);
+        assert!(synced <= written, "synced {synced} > written {written}");
     }
 
     /// The segment of the staged record. Creates its index entry if this is the record's first operation.
     fn stage(&mut self) -> u64 {
         if !self.has_staged() {
-            let full = self
-                .segments
-                .get(&self.active)
-                .is_none_or(|s| s.bytes >= self.config.segment_bytes);
+            let active = self.segments.get(&self.active);
+            let full = active.is_none_or(|s| s.bytes >= self.config.segment_bytes);
             self.staged_segment = if full { self.active + 1 } else { self.active };
             self.segments.entry(self.staged_segment).or_default();
         }
@@ -474,12 +466,8 @@ impl<D: LogDisk> SegmentedLog<D> {
 
 // votes-never-forgotten (I7)
 fn assert_no_regression(group: RangeId, old: &HardState, new: &HardState) {
-    assert!(
-        new.term >= old.term,
-        "range {group}: term regression {} → {}",
-        old.term,
-        new.term
-    );
+    let (from, to) = (old.term, new.term);
+    assert!(to >= from, "range {group}: term regression {from} → {to}");
     assert!(
         new.term > old.term || old.vote == 0 || new.vote == old.vote,
         "range {group}: vote changed in term {}: {} → {}",
@@ -505,17 +493,14 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
             );
         }
         let (index, segments, segment) = self.stage_group(group);
+        let (at, truncated, last) = (first.index, index.truncated_index, index.last_index());
         assert!(
-            first.index > index.truncated_index,
-            "range {group}: append at {} below truncation {}",
-            first.index,
-            index.truncated_index
+            at > truncated,
+            "range {group}: append at {at} below truncation {truncated}"
         );
         assert!(
-            first.index <= index.last_index() + 1,
-            "range {group}: append at {} leaves a gap after {}",
-            first.index,
-            index.last_index()
+            at <= last + 1,
+            "range {group}: append at {at} leaves a gap after {last}"
         );
         index.truncate_from(segments, first.index);
         let offset = segments[&segment].bytes.max(SEGMENT_HEADER_BYTES as u64);
@@ -662,16 +647,9 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
                 break;
             }
         }
-        let pins = |index: &GroupLogIndex| {
-            index
-                .oldest_segment()
-                .is_some_and(|oldest| oldest <= through)
-        };
-        self.groups
-            .iter()
-            .filter(|(_, index)| pins(index))
-            .map(|(&id, _)| id)
-            .collect()
+        let pins = |index: &GroupLogIndex| index.oldest_segment().is_some_and(|it| it <= through);
+        let pinning = self.groups.iter().filter(|(_, index)| pins(index));
+        pinning.map(|(&id, _)| id).collect()
     }
 
     fn free_space(&mut self, is_disk_full: bool) -> io::Result<bool> {
@@ -691,10 +669,8 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
     }
 
     fn rewrite(&mut self, group: RangeId, state: &RecoveredGroupLog) {
-        let last = state
-            .entries
-            .last()
-            .map_or(state.truncated_index, |entry| entry.index);
+        let last = state.entries.last();
+        let last = last.map_or(state.truncated_index, |entry| entry.index);
         let index = self
             .groups
             .get(&group)
@@ -704,18 +680,12 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
             index.last_index(),
             "range {group}: rewritten with another last index"
         );
+        let (from, to) = (index.truncated_index, state.truncated_index);
         assert!(
-            state.truncated_index >= index.truncated_index,
-            "range {group}: truncation regression {} → {}",
-            index.truncated_index,
-            state.truncated_index
+            to >= from,
+            "range {group}: truncation regression {from} → {to}"
         );
-        self.stage_reset(
-            group,
-            state.truncated_index,
-            state.truncated_term,
-            &state.hard_state,
-        );
+        self.stage_reset(group, to, state.truncated_term, &state.hard_state);
         self.append(group, &state.entries);
     }
 

@@ -81,12 +81,8 @@ impl Replica {
             entry.index,
             self.applied.index
         );
-        assert!(
-            entry.term >= self.applied.term,
-            "term regression {} → {}",
-            self.applied.term,
-            entry.term
-        );
+        let (from, to) = (self.applied.term, entry.term);
+        assert!(to >= from, "term regression {from} → {to}");
         self.end_incomplete_chunks(entry.term);
         self.applied.index = entry.index;
         self.applied.term = entry.term;

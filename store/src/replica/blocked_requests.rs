@@ -365,11 +365,8 @@ impl LeaderState {
                 .table
                 .suspend(waiter, place, lock_key.clone(), self.active_ns);
             self.request_streams.stall(request_stream, place);
-            promises
-                .get_mut(promised)
-                .expect("just seen")
-                .suspended
-                .push(place);
+            let promise = promises.get_mut(promised).expect("just seen");
+            promise.suspended.push(place);
             return None;
         }
         for (change, (hash, _), lock_key) in changes {

@@ -122,10 +122,7 @@ impl Replica {
     ) -> Option<u64> {
         let pins = &mut self.lead.as_mut()?.log_pins;
         let (all, store) = (self.raw.raft.prs(), self.raw.store());
-        let waits = |id| {
-            all.get(id)
-                .is_some_and(|it| it.state == ProgressState::Snapshot)
-        };
+        let waits = |id| all.get(id).map(|it| it.state) == Some(ProgressState::Snapshot);
         store.retain_snapshots(|to| waits(to.0));
         pins.retain(|id, pin| {
             all.get(*id).is_some_and(|progress| {

@@ -170,7 +170,7 @@ impl WriteChunks {
         let guards = self
             .lock_keys
             .iter()
-            .filter_map(|lock_key| model.guard(start, lock_key));
+            .filter_map(|it| model.guard(start, it));
         self.guards = guards.collect();
     }
 
@@ -464,11 +464,8 @@ impl Replica {
         if !self.collected.complete {
             return false;
         }
-        let chunk = self
-            .collected
-            .chunks
-            .pop()
-            .expect("complete parts have a last one");
+        let chunk = self.collected.chunks.pop();
+        let chunk = chunk.expect("complete parts have a last one");
         if self.lead.is_some() && ctx.wants_lock_keys() {
             let lock_keys = chunk.iter().map(|(key, _)| ctx.evaluators.lock_key(key));
             lock_keys.for_each(|lock_key| round.written.add(lock_key, 0));
@@ -509,10 +506,7 @@ impl Replica {
         match purpose {
             LargeWritePurpose::Command(number) => {
                 // Evaluations that have begun before this moment may not have seen the write.
-                let written = chunks
-                    .lock_keys
-                    .iter()
-                    .map(|lock_key| watch::hash(lock_key));
+                let written = chunks.lock_keys.iter().map(|it| watch::hash(it));
                 lead.slow.wrote(written);
                 lead.table
                     .release(LockHolder::Chunks(number), chunks.held());

@@ -41,10 +41,8 @@ impl LeasePromises {
 
     /// Gives the promise that a leader has named in the `priority` of its message.
     pub fn give(&mut self, now: ClockReading, priority: i64) {
-        let asked_ns = u64::try_from(priority)
-            .ok()
-            .filter(|ms| *ms > 0)
-            .map_or(u64::MAX, |ms| ms.saturating_mul(1_000_000));
+        let asked_ms = u64::try_from(priority).ok().filter(|ms| *ms > 0);
+        let asked_ns = asked_ms.map_or(u64::MAX, |ms| ms.saturating_mul(1_000_000));
         self.given_until_ns = self
             .given_until_ns
             .max(now.mono_ns + asked_ns.min(self.longest_ns));

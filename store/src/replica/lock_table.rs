@@ -268,10 +268,8 @@ impl<W> LockTable<W> {
     /// The first lock key at or after `from` that is held, or that somebody waits for.
     pub fn first_from(&self, from: &[u8]) -> Option<&Bytes> {
         let behind = (std::ops::Bound::Included(from), std::ops::Bound::Unbounded);
-        self.lock_keys
-            .range::<[u8], _>(behind)
-            .next()
-            .map(|(lock_key, _)| lock_key)
+        let next = self.lock_keys.range::<[u8], _>(behind).next();
+        next.map(|(lock_key, _)| lock_key)
     }
 
     /// The lock key that keeps a request at `place` from going on, if any.
@@ -385,10 +383,8 @@ impl<W> LockTable<W> {
 
     /// The lock key that was last in the way of the request at `place`; empty = none.
     pub fn waited_for(&self, place: u64) -> Bytes {
-        self.waiting
-            .get(&place)
-            .map(|it| it.behind.clone())
-            .unwrap_or_default()
+        let waiting = self.waiting.get(&place);
+        waiting.map(|it| it.behind.clone()).unwrap_or_default()
     }
 
     /// What others have closed where this request writes.

@@ -215,11 +215,7 @@ impl Replica {
         let Some(in_ready) = self.in_ready.as_mut() else {
             return false;
         };
-        let before = self
-            .syncing
-            .unsynced
-            .back()
-            .map(|unsynced| unsynced.sequence);
+        let before = self.syncing.unsynced.back().map(|it| it.sequence);
         let wanted = if in_ready.must_sync { sequence } else { before };
         let Some(sequence) = wanted else {
             return false;

@@ -511,10 +511,8 @@ impl Replica {
         }
         *ctx.counter += SEEDS;
         let locks: Arc<[_]> = lead.table.locks().into();
-        let is_given_up = reads
-            && lead
-                .request_streams
-                .is_given_up(waiter.request.request_stream);
+        let request_stream = waiter.request.request_stream;
+        let is_given_up = reads && lead.request_streams.is_given_up(request_stream);
         let wanted = (!is_given_up).then(Arc::<()>::default);
         ctx.offloaded
             .push(OffloadedWork::Evaluate(Box::new(SlowEvaluation {
@@ -626,10 +624,8 @@ impl Replica {
             SlowTaskOutput::Command(done) if reads => self.take_read(ctx, running, *done),
             SlowTaskOutput::Command(done) => self.take_write(ctx, running, *done),
         }
-        if let Some(lead) = self.lead.as_mut() {
-            if lead.slow.running.is_empty() {
-                lead.slow.written.clear();
-            }
+        if let Some(lead) = self.lead.as_mut().filter(|it| it.slow.running.is_empty()) {
+            lead.slow.written.clear();
         }
     }
 

@@ -85,10 +85,7 @@ impl WriteOutcomeBatch {
     /// `is_closed`: no more outcomes are added.
     fn find(&mut self, id: WriteId, is_closed: bool) -> Option<Option<Bytes>> {
         if !is_closed {
-            return self
-                .all()
-                .find(|(known, _)| *known == id)
-                .map(|found| found.1);
+            return self.all().find(|it| it.0 == id).map(|it| it.1);
         }
         if self.sorted.is_none() {
             let mut all: Vec<_> = self.all().collect();

@@ -468,11 +468,8 @@ impl Worker {
             // The members that the replica knows may have been removed as well, so every known
             // store is asked.
             let known = known.get_or_insert_with(|| self.sharing());
-            let members: BTreeMap<StoreId, ReplicaId> = r
-                .others()
-                .into_iter()
-                .map(|(id, store)| (store, id))
-                .collect();
+            let members = r.others().into_iter().map(|(id, store)| (store, id));
+            let members: BTreeMap<StoreId, ReplicaId> = members.collect();
             for store in known.iter().copied().filter(|s| *s != self.config.store) {
                 let member = members.get(&store).copied().unwrap_or_default();
                 let question = r.say(member, EnvelopePayload::AmIMember);

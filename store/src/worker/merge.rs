@@ -82,10 +82,8 @@ impl Worker {
             let why = format!("range {target} can't absorb itself");
             return waiter.complete(Err(RequestError::Invalid(why)));
         }
-        if let Some(m) = self.merged.get(&source) {
-            if m.target == target {
-                return self.replicas[&target].merged_already(waiter);
-            }
+        if self.merged.get(&source).is_some_and(|m| m.target == target) {
+            return self.replicas[&target].merged_already(waiter);
         }
         let Some(mut s) = self.replicas.remove(&source) else {
             let error = RequestError::RangeNotFound {

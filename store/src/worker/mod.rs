@@ -407,11 +407,8 @@ impl Worker {
     /// Tells the leaders that their messages to `store` get lost.
     fn unreachable(&mut self, store: StoreId) {
         for (range, r) in &mut self.replicas {
-            let peer = r
-                .descriptor
-                .as_ref()
-                .and_then(|d| d.replica_on(store))
-                .map(|p| p.id);
+            let peer = r.descriptor.as_ref().and_then(|d| d.replica_on(store));
+            let peer = peer.map(|p| p.id);
             // A quiesced leader notices when it wakes.
             let leads = r.is_leader() && !r.is_quiesced();
             if let (true, Some(peer)) = (leads, peer) {

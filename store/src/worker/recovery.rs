@@ -25,6 +25,7 @@ use bytes::Bytes;
 use raft::eraftpb::HardState;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, INITIAL_INDEX, INITIAL_TERM};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 impl Worker {
@@ -127,10 +128,8 @@ impl Worker {
         let latest_ms = worker.start_ranges(now, ranges);
         worker.ban_votes(now);
         worker.clocks = ClusterClock::new(now, latest_ms);
-        worker
-            .shared
-            .boot_id
-            .store(worker.config.boot_id, std::sync::atomic::Ordering::Release);
+        let boot_id = worker.config.boot_id;
+        worker.shared.boot_id.store(boot_id, Ordering::Release);
         worker.clocks.ask(&worker.sharing());
         worker.reckon_time(now);
         Ok(worker)

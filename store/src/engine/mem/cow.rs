@@ -120,12 +120,8 @@ impl CowMap {
             .iter()
             .filter_map(|chunk| {
                 let inside = |key: &[u8]| key >= start && (end.is_empty() || key < end);
-                let kept: Vec<_> = chunk
-                    .records
-                    .iter()
-                    .filter(|(key, _)| !inside(key))
-                    .cloned()
-                    .collect();
+                let outside = chunk.records.iter().filter(|(key, _)| !inside(key));
+                let kept: Vec<_> = outside.cloned().collect();
                 (!kept.is_empty()).then(|| CowMapChunk::of(kept))
             })
             .collect();

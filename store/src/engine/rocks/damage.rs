@@ -97,10 +97,8 @@ pub(super) fn fatal(db: &DB, doing: &str, error: &rocksdb::Error) -> ! {
 }
 
 fn set_compactions(db: &DB, are_on: bool) {
-    let option = (
-        "disable_auto_compactions",
-        if are_on { "false" } else { "true" },
-    );
+    let are_off = if are_on { "false" } else { "true" };
+    let option = ("disable_auto_compactions", are_off);
     // The option is set even if it can't be written to RocksDB's file of options.
     if let Err(error) = db.set_options(&[option]) {
         tracing::error!(%error, are_on, "switching compactions");
@@ -353,13 +351,8 @@ impl RocksEngine {
 fn zero_block(path: &Path, error: &str) -> io::Result<()> {
     let number = |label| number_after(error, label);
     let stored = number("stored(context removed) = ").or(number("stored = "));
-    let numbers = [
-        stored,
-        number("computed = "),
-        number(" offset "),
-        number(" size "),
-    ];
-    let [Some(stored), Some(computed), Some(offset), Some(size)] = numbers else {
+    let numbers = ["computed = ", " offset ", " size "].map(number);
+    let (Some(stored), [Some(computed), Some(offset), Some(size)]) = (stored, numbers) else {
         return Err(io::Error::other("that is no wrong checksum of a block"));
     };
     let file = OpenOptions::new().read(true).write(true).open(path)?;

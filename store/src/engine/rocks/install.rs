@@ -233,10 +233,8 @@ impl RocksEngine {
         mut staged: RocksStagedSnapshot,
         puts: &WriteBatch,
     ) {
-        let span = staged
-            .span
-            .as_ref()
-            .map(|(first, last)| (first.as_slice(), last.as_slice()));
+        let span = staged.span.as_ref();
+        let span = span.map(|(first, last)| (first.as_slice(), last.as_slice()));
         assert_installable(clear, span, puts);
         let mut files = TempFiles::default();
         if self.damaged.is_known() {

@@ -202,11 +202,8 @@ fn options(config: &RocksConfig, cache: &Cache) -> Result<Options, rocksdb::Erro
     // Otherwise the scan that ends last removes the files that a compaction has replaced.
     options.set_avoid_unnecessary_blocking_io(true);
     // Only the density counts: 0 = whatever the tombstones' share of the file.
-    options.add_compact_on_deletion_collector_factory(
-        TOMBSTONES_WINDOW,
-        TOMBSTONES_WINDOW / 2,
-        0.0,
-    );
+    let tombstones_min = TOMBSTONES_WINDOW / 2;
+    options.add_compact_on_deletion_collector_factory(TOMBSTONES_WINDOW, tombstones_min, 0.0);
     // Spreads the write-back of large files, which would disturb the raft log's syncs.
     options.set_bytes_per_sync(1 << 20);
     // The crate has no functions for these options.

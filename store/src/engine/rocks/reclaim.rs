@@ -172,10 +172,7 @@ impl RocksEngine {
         if !is_cleared && bytes as f64 * left as f64 > bytes_max as f64 * entries as f64 {
             return false;
         }
-        let start = files
-            .iter()
-            .filter_map(|file| file.start_key.as_ref())
-            .min();
+        let start = files.iter().filter_map(|it| it.start_key.as_ref()).min();
         let end = files.iter().filter_map(|file| file.end_key.as_ref()).max();
         let (Some(start), Some(end)) = (start, end) else {
             return true;

@@ -75,10 +75,8 @@ pub(super) fn prefix(id: u64) -> Bytes {
 
 /// The part of a bucket that lies in `[start, end)`.
 pub(super) fn clip(id: u64, start: &Bytes, end: &Bytes) -> (Bytes, Bytes) {
-    (
-        prefix(id).max(start.clone()),
-        prefix(successor(id)).min(end.clone()),
-    )
+    let (from, to) = (prefix(id), prefix(successor(id)));
+    (from.max(start.clone()), to.min(end.clone()))
 }
 
 /// Whether a bucket's counts and index entries can be relied on.

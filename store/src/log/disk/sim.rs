@@ -142,11 +142,8 @@ impl SimDisk {
 
     /// Length in bytes of the newest unsynced write, which a crash can tear.
     pub fn last_unsynced_bytes(&self) -> usize {
-        self.state
-            .lock()
-            .unsynced
-            .last()
-            .map_or(0, |write| write.new.len())
+        let state = self.state.lock();
+        state.unsynced.last().map_or(0, |write| write.new.len())
     }
 
     /// While lying, a sync returns success and makes nothing durable.

@@ -144,10 +144,8 @@ impl GroupLogIndex {
         self.bytes -= removed.map(u64::from).sum::<u64>();
         let new_first = self.first_index + gone;
         while self.first_index < new_first {
-            let end = match self.runs.get(1) {
-                Some(next) => next.first_index.min(new_first),
-                None => new_first,
-            };
+            let next = self.runs.get(1);
+            let end = next.map_or(new_first, |next| next.first_index.min(new_first));
             let run = self.runs.front_mut().expect("entries lie in runs");
             release(segments, run.segment, end - self.first_index);
             run.first_index = end;
@@ -200,17 +198,13 @@ impl GroupLogIndex {
     /// Adds the number of live entries per segment to `live`.
     pub(super) fn count_live(&self, live: &mut BTreeMap<u64, u64>) {
         for (i, run) in self.runs.iter().enumerate() {
-            let end = self
-                .runs
-                .get(i + 1)
-                .map_or(self.last_index() + 1, |next| next.first_index);
+            let next = self.runs.get(i + 1);
+            let end = next.map_or(self.last_index() + 1, |next| next.first_index);
             assert!(run.first_index < end, "an empty run at {end}");
             *live.entry(run.segment).or_default() += end - run.first_index;
         }
         assert_eq!(self.runs.is_empty(), self.sizes.is_empty());
-        assert_eq!(
-            self.bytes,
-            self.sizes.iter().map(|&size| u64::from(size)).sum::<u64>()
-        );
+        let bytes: u64 = self.sizes.iter().copied().map(u64::from).sum();
+        assert_eq!(self.bytes, bytes);
     }
 }

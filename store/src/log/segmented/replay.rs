@@ -217,11 +217,8 @@ impl LogReplayState {
             };
             recovered.groups.insert(id, log);
         }
-        recovered.tombstones = self
-            .tombstones
-            .iter()
-            .map(|(&id, &(tombstone, _))| (id, tombstone))
-            .collect();
+        let tombstones = self.tombstones.iter().map(|(&id, &(it, _))| (id, it));
+        recovered.tombstones = tombstones.collect();
         Ok(recovered)
     }
 }

@@ -50,10 +50,8 @@ impl Replica {
             let Some(member) = member(record).filter(is_open) else {
                 return Bytes::from_static(b"fenced");
             };
-            let below = txns
-                .answered_below
-                .entry((member.store, member.boot))
-                .or_default();
+            let gateway = (member.store, member.boot);
+            let below = txns.answered_below.entry(gateway).or_default();
             *below = record.answered_below.max(*below);
             Bytes::new()
         };

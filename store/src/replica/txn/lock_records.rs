@@ -50,11 +50,8 @@ impl TxnLock {
             };
             (it.lock_key.clone(), locked)
         });
-        record
-            .is_locked
-            .then(|| (lock_key.clone(), own))
-            .into_iter()
-            .chain(packed)
+        let locked = record.is_locked.then(|| (lock_key.clone(), own));
+        locked.into_iter().chain(packed)
     }
 }
 

@@ -402,10 +402,7 @@ impl Replica {
                 participant.members = idempotency_records::members(&state.idempotency_records);
                 let closed = state.closed.into_iter();
                 participant.closed = closed.map(|span| (span.start, span.end)).collect();
-                let remote_lock_keys = state
-                    .lock_keys
-                    .into_iter()
-                    .filter(|lock_key| !d.contains(lock_key));
+                let remote_lock_keys = state.lock_keys.into_iter().filter(|it| !d.contains(it));
                 participant.anchor = Some(TxnAnchorState {
                     is_committed: state.committed,
                     remote_lock_keys: remote_lock_keys.collect(),

@@ -176,11 +176,8 @@ impl TxnStepEffect {
             let is_below = context.end.is_empty() || &lock_key[..] < context.end;
             !is_below || &lock_key[..] < context.start || &lock_key[..] >= USER_END
         };
-        let lock_key = lock_keys
-            .next()
-            .into_iter()
-            .chain(lock_keys.next_back())
-            .find(is_outside)?;
+        let ends = [lock_keys.next(), lock_keys.next_back()];
+        let lock_key = ends.into_iter().flatten().find(is_outside)?;
         let why = format!("the transaction uses {lock_key:?}, which lies outside its range");
         Some(TxnStepEffect::Impossible(why))
     }

@@ -105,12 +105,9 @@ impl Replica {
             votes,
         };
         let view = self.pending_writes.over(&**ctx.engine);
-        let kept = kept
-            .into_iter()
-            .filter(|(lock_key, it)| !it.is_packed && *lock_key != resolving.id.1);
-        let left = remote_lock_keys
-            .into_iter()
-            .chain(kept.map(|(lock_key, _)| lock_key));
+        let kept = kept.into_iter();
+        let kept = kept.filter(|(key, it)| !it.is_packed && *key != resolving.id.1);
+        let left = remote_lock_keys.into_iter().chain(kept.map(|(key, _)| key));
         let (mut writes, values) = resolving.changes(&view, left.collect(), is_large);
         if is_large {
             let limits = WriteLimits::of(ctx.config);
@@ -149,10 +146,7 @@ impl Replica {
         };
         ctx.metrics.participants_ended.of(ending).increment();
         if commits {
-            let written: Vec<u64> = resolving
-                .written()
-                .map(|lock_key| watch::hash(lock_key))
-                .collect();
+            let written: Vec<u64> = resolving.written().map(|it| watch::hash(it)).collect();
             lead.memory.begin();
             lead.memory.end(written.iter().copied(), Vec::new());
             lead.wake(written.iter().copied());
@@ -164,10 +158,8 @@ impl Replica {
             with_anchor,
             votes,
         } = resolving;
-        lead.table.release(
-            LockHolder::Attempt(id.0),
-            locked.iter().map(|(lock_key, _)| lock_key),
-        );
+        let lock_keys = locked.iter().map(|(lock_key, _)| lock_key);
+        lead.table.release(LockHolder::Attempt(id.0), lock_keys);
         let Some(participant) = lead.txns.participants.get_mut(&id) else {
             return;
         };

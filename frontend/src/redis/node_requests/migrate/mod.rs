@@ -260,10 +260,8 @@ impl KeyMigration<'_> {
         let Some(replies) = parse::array(&done) else {
             return Ok(false);
         };
-        match replies.into_iter().find(|reply| parse::is_error(reply)) {
-            Some(error) => Err(MigrateError::Key(error)),
-            None => Ok(true),
-        }
+        let error = replies.into_iter().find(|reply| parse::is_error(reply));
+        error.map_or(Ok(true), |error| Err(MigrateError::Key(error)))
     }
 
     /// Whether a `MIGRATE` has removed the key since this value was read, or the leader can't tell.

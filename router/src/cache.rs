@@ -212,10 +212,8 @@ impl Routes {
     pub fn check_invariants(&self) {
         for pair in self.routes.windows(2) {
             let (left, right) = (&pair[0].range, &pair[1].range);
-            assert!(
-                !left.end.is_empty() && left.end <= right.start,
-                "routes overlap: {left:?} and {right:?}"
-            );
+            let is_before = !left.end.is_empty() && left.end <= right.start;
+            assert!(is_before, "routes overlap: {left:?} and {right:?}");
         }
     }
 

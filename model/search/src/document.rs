@@ -158,9 +158,7 @@ impl FieldValues {
             (SourceValue::Field(Some(blob)), FieldKind::Vector(vector)) => {
                 return Ok(FieldValues::of_vectors(&vector.read(&blob)?))
             }
-            (SourceValue::Field(Some(text)), _) => {
-                return FieldValues::of_texts(schema, field, &[&text])
-            }
+            (SourceValue::Field(Some(text)), _) => return Self::of_texts(schema, field, &[&text]),
             (SourceValue::Matches(matches), _) => matches,
         };
         let values = flatten(&matches);

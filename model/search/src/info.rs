@@ -110,10 +110,8 @@ pub fn info(
 ) -> Result<Bytes> {
     let schema = Schema::parse(&entry.definition)?;
     let key_type = if schema.is_json { "JSON" } else { "HASH" };
-    let mut definition = vec![
-        ("key_type", text(key_type)),
-        ("prefixes", texts(&schema.prefixes)),
-    ];
+    let prefixes = texts(&schema.prefixes);
+    let mut definition = vec![("key_type", text(key_type)), ("prefixes", prefixes)];
     if let Some((typed, _)) = &schema.filter {
         definition.push(("filter", text(typed)));
     }

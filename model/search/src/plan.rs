@@ -275,12 +275,8 @@ impl QueryPlan {
         }
         listing.has_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
         let has_content = listing.has_content;
-        let mut plan = shared.into_plan(
-            text,
-            schema,
-            QueryOutput::Hits(listing),
-            JsonMatchFormat::Text,
-        )?;
+        let output = QueryOutput::Hits(listing);
+        let mut plan = shared.into_plan(text, schema, output, JsonMatchFormat::Text)?;
         plan.keys = keys;
         if !filters.is_empty() {
             filters.push(plan.query.root);
@@ -340,10 +336,8 @@ impl QueryPlan {
                 // As in Redis, an array is loaded whole, and `true` as 1.
                 _ => !schema.is_json || schema.fields[*field].has("SORTABLE"),
             };
-            let field = schema
-                .find(&name)
-                .filter(is_indexed)
-                .map(ResultColumn::Field);
+            let field = schema.find(&name).filter(is_indexed);
+            let field = field.map(ResultColumn::Field);
             let stored = || schema.locate(&name).map(ResultColumn::Stored);
             let column = plan.computed(&name).or(field).map_or_else(stored, Ok)?;
             plan.add(shown, column);

@@ -200,16 +200,14 @@ impl TermPattern {
     pub fn matches(&self, word: &[u8]) -> bool {
         guard::spend(word.len() as u64 / 1_024);
         match self {
-            TermPattern::Exact(exact) => word == exact,
-            TermPattern::Prefix(prefix) => word.starts_with(prefix),
-            TermPattern::Suffix(suffix) => word.ends_with(suffix),
-            TermPattern::Infix(infix) => {
+            Self::Exact(exact) => word == exact,
+            Self::Prefix(prefix) => word.starts_with(prefix),
+            Self::Suffix(suffix) => word.ends_with(suffix),
+            Self::Infix(infix) => {
                 infix.len() <= word.len() && memchr::memmem::find(word, infix).is_some()
             }
-            TermPattern::Glob(pattern) => word != GAP && matches_glob(pattern, word),
-            TermPattern::Fuzzy(near, edits) => {
-                word != GAP && is_within(word, near.as_bytes(), *edits)
-            }
+            Self::Glob(pattern) => word != GAP && matches_glob(pattern, word),
+            Self::Fuzzy(near, edits) => word != GAP && is_within(word, near.as_bytes(), *edits),
         }
     }
 }
@@ -261,11 +259,8 @@ fn is_within(mut left: &[u8], mut right: &[u8], edits: usize) -> bool {
     loop {
         let ((a, left_rest), (b, right_rest)) = (split_character(left), split_character(right));
         if a != b {
-            let edited = [
-                (left_rest, right_rest),
-                (left_rest, right),
-                (left, right_rest),
-            ];
+            let replaced = (left_rest, right_rest);
+            let edited = [replaced, (left_rest, right), (left, right_rest)];
             return edited.iter().any(|it| is_within(it.0, it.1, edits - 1));
         }
         if a.is_empty() {

@@ -137,11 +137,8 @@ impl VectorField {
     /// As [`read`](Self::read), for numbers.
     pub fn prepare(&self, mut vector: Vec<f32>) -> Result<Vec<f32>> {
         if vector.len() != self.dimensions {
-            return Err(format!(
-                "vector has {} dimensions instead of {}",
-                vector.len(),
-                self.dimensions
-            ));
+            let (has, wanted) = (vector.len(), self.dimensions);
+            return Err(format!("vector has {has} dimensions instead of {wanted}"));
         }
         if let Some(wrong) = vector.iter().find(|it| !it.is_finite()) {
             return Err(format!("vector has the element '{wrong}'"));

@@ -90,10 +90,8 @@ pub async fn run(
     }
     threads.tell_all(|| ThreadMessage::Stop);
     if tokio::time::timeout(DRAIN, threads.ended()).await.is_err() {
-        tracing::warn!(
-            connections = frontend.clients.count(),
-            "Redis connections cut off at shutdown"
-        );
+        let connections = frontend.clients.count();
+        tracing::warn!(connections, "Redis connections cut off at shutdown");
         threads.tell_all(|| ThreadMessage::CutOff);
         threads.ended().await;
     }

@@ -82,6 +82,7 @@ use replies::ReplyBuffer;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use RouterAction::{Forward, Get, Local, Multi, Server};
 
 /// One Redis connection without its socket: it takes commands, and gives their replies in order.
 pub struct Session {
@@ -219,8 +220,7 @@ impl Session {
         if !are_usable && found.is_some_and(|spec| self.hold(spec, args, now_ms)) {
             return;
         }
-        let is_client =
-            found.is_some_and(|spec| spec.action == RouterAction::Local(ConnectionCommand::Client));
+        let is_client = found.is_some_and(|spec| spec.action == Local(ConnectionCommand::Client));
         if is_client && self.look_up_target(args, now_ms, stores) {
             return;
         }
@@ -275,7 +275,7 @@ impl Session {
             return self.answer_instead(context, reply);
         }
         if self.frontend.pubsub.peer_subscriptions.is_monitored()
-            && spec.action != RouterAction::Multi(TransactionCommand::Exec)
+            && spec.action != Multi(TransactionCommand::Exec)
         {
             self.show(spec, args, context.db, stores);
         }
@@ -292,7 +292,7 @@ impl Session {
                 }
             }
         }
-        if let RouterAction::Multi(action) = spec.action {
+        if let Multi(action) = spec.action {
             let taken = self.transaction_command(action, spec, args, context);
             let is_executed =
                 action == TransactionCommand::Exec && !matches!(taken, MultiStep::Reply(_));
@@ -309,11 +309,9 @@ impl Session {
             }
         }
         match spec.action {
-            RouterAction::Local(ConnectionCommand::Info) if info::shows(args, info::KEYSPACE) => {}
-            RouterAction::Local(action) => {
-                return self.answer_here(action, args, context, began_us, now_ms)
-            }
-            RouterAction::Server(action) => {
+            Local(ConnectionCommand::Info) if info::shows(args, info::KEYSPACE) => {}
+            Local(action) => return self.answer_here(action, args, context, began_us, now_ms),
+            Server(action) => {
                 let (Ok(reply) | Err(reply)) = self.server_command(action, spec, args);
                 self.end_lap(began_us, args);
                 return self.push_reply(context, reply);
@@ -329,9 +327,7 @@ impl Session {
                 return self.push_reply(command.context, reply);
             }
             // It has taken no time worth a check of the clock.
-            CommandStage::OneRange(_) if spec.action == RouterAction::Get => {
-                self.telemetry.lap_us = began_us
-            }
+            CommandStage::OneRange(_) if spec.action == Get => self.telemetry.lap_us = began_us,
             _ => {}
         }
         self.await_reply(&command);
@@ -348,10 +344,7 @@ impl Session {
     ) -> CommandStage {
         let joins_batch = self.expects_batch
             && !self.input.is_last_received
-            && matches!(
-                command.spec.action,
-                RouterAction::Forward | RouterAction::Get
-            );
+            && matches!(command.spec.action, Forward | Get);
         if !self.pipeline.is_next(command.number) || joins_batch {
             return CommandStage::Waiting;
         }

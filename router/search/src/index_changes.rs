@@ -87,11 +87,8 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         // Otherwise some of the keys may have been written for a new index with the same name.
         self.entry_named(&entry.name).await?.confirm(entry)?;
         while let Some(mut names) = pages.pop() {
-            let command = encode_command(
-                RespVersion::Resp2,
-                db,
-                &[&["DEL".into()], &names[..]].concat(),
-            );
+            let delete = [&["DEL".into()], &names[..]].concat();
+            let command = encode_command(RespVersion::Resp2, db, &delete);
             let first = keys::record_key(db, &names[0]);
             let command = RangeCommand::at(first, EvaluatorId::REDIS, false, command);
             let deleted = self.cluster.client().command(command).await;

@@ -30,6 +30,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::BuildHasherDefault;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use MemberOutcome::{Fenced, Included, Postponed};
 
 /// The most members of a batch, and the most bytes of their requests.
 const MEMBERS_MAX: usize = 128;
@@ -288,7 +289,7 @@ impl Sequencer {
         let (waited_for, now_ms) = (running.waits_for().cloned(), io.now_ms);
         let RunningBatch { run, waiters } = running;
         let batch = run.batch().expect("a sequencer runs batches");
-        let is_kept = |at: &usize| batch.member_outcome(*at).0 != MemberOutcome::Postponed;
+        let is_kept = |at: &usize| batch.member_outcome(*at).0 != Postponed;
         let wanted = match (0..waiters.len()).filter(is_kept).count() {
             kept if kept < waiters.len() => kept,
             _ => 2 * self.members_max,
@@ -327,10 +328,10 @@ impl Sequencer {
             waiter.moved_ms = moved_ms.unwrap_or(waiter.moved_ms);
             let (mut outcome, reply) = batch.member_outcome(at);
             if is_anchor_lost {
-                outcome = MemberOutcome::Fenced;
+                outcome = Fenced;
             }
             match (outcome, &ended, held) {
-                (MemberOutcome::Included, Ok(_), _) => {
+                (Included, Ok(_), _) => {
                     assert!(reply.is_some(), "a member has not settled");
                     let mut contended = self.contended(batch.lock_keys(at), now_ms);
                     let has_met = have_met || waiter.has_met;
@@ -343,25 +344,20 @@ impl Sequencer {
                     };
                     self.answer(waiter, Ok(reply.encode_to_vec().into()));
                 }
-                (MemberOutcome::Included, Err(TxnFailure::Router(error)), _)
-                    if error.may_have_effect() =>
-                {
+                (Included, Err(TxnFailure::Router(error)), _) if error.may_have_effect() => {
                     self.answer(waiter, Err(RequestError::OutcomeUnknown(error.to_string())));
                 }
-                (MemberOutcome::Fenced, ..) => {
+                (Fenced, ..) => {
                     let why = "its address is out of date";
                     self.answer(waiter, Err(RequestError::Unavailable(why.into())));
                 }
-                (MemberOutcome::Included, _, Some(lock_key)) if !needs(at, lock_key) => {
-                    others.push(waiter)
-                }
-                (MemberOutcome::Included, _, Some(lock_key)) if waited_for.is_none() => {
+                (Included, _, Some(lock_key)) if !needs(at, lock_key) => others.push(waiter),
+                (Included, _, Some(lock_key)) if waited_for.is_none() => {
                     waiter.waits_for = Some(lock_key.clone());
                     again.push(waiter);
                 }
                 // At their gateways they would wait for the same lock key, one by one.
-                (MemberOutcome::Postponed, ..)
-                | (MemberOutcome::Included, Err(TxnFailure::Conflict(_)), None)
+                (Postponed, ..) | (Included, Err(TxnFailure::Conflict(_)), None)
                     if now_ms < waiter.moved_ms + QUEUED_MS_MAX =>
                 {
                     again.push(waiter)

@@ -58,13 +58,11 @@ impl Expression {
     /// The names that it reads.
     pub fn names(&self) -> Vec<&Bytes> {
         match self {
-            Expression::Constant(_) => Vec::new(),
-            Expression::Name(name) => vec![name],
-            Expression::Not(inner) => inner.names(),
-            Expression::Binary(_, sides) => sides.iter().flat_map(Expression::names).collect(),
-            Expression::Call(_, arguments) => {
-                arguments.iter().flat_map(Expression::names).collect()
-            }
+            Self::Constant(_) => Vec::new(),
+            Self::Name(name) => vec![name],
+            Self::Not(inner) => inner.names(),
+            Self::Binary(_, sides) => sides.iter().flat_map(Self::names).collect(),
+            Self::Call(_, arguments) => arguments.iter().flat_map(Self::names).collect(),
         }
     }
 

@@ -58,10 +58,8 @@ impl<'a> RangeCorpus<'a> {
         (context, txn): (&EvalContext<'_>, &'a Txn<'a>),
         asked: Bounds,
     ) -> RangeCorpus<'a> {
-        let range = (
-            Bytes::copy_from_slice(context.start),
-            Bytes::copy_from_slice(context.end),
-        );
+        let (start, end) = (context.start, context.end);
+        let range = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         let (whole, mut ahead) = (index.clip(&range), BTreeSet::new());
         let bounds = (asked.0.max(whole.0.clone()), asked.1.min(whole.1.clone()));
         txn.bypass(&bounds.0, &bounds.1, &mut |record, _| {

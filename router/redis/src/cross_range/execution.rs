@@ -273,10 +273,7 @@ impl CommandExecution {
     }
 
     /// Checks the arguments by running the handler over no keys. If they are right, `begin` gets that reply.
-    fn checked(
-        &mut self,
-        begin: impl FnOnce(&mut CommandExecution, Bytes) -> ExecutionStep,
-    ) -> ExecutionStep {
+    fn checked(&mut self, begin: impl FnOnce(&mut Self, Bytes) -> ExecutionStep) -> ExecutionStep {
         let empty = raw_reads::evaluate_over(&self.fetched, self.protocol, self.db, &self.args);
         if parse::is_error(&empty) && empty != CommandError::NoSuchKey.to_reply() {
             return ExecutionStep::Reply(empty);
@@ -356,10 +353,8 @@ impl CommandExecution {
 
     fn done(&mut self, replies: Vec<Bytes>, _: &Routes) -> ExecutionStep {
         let error = first_error(&replies);
-        debug_assert!(
-            error.is_none() || self.is_speculative,
-            "in the last round: {error:?}"
-        );
+        let is_allowed = error.is_none() || self.is_speculative;
+        debug_assert!(is_allowed, "in the last round: {error:?}");
         ExecutionStep::Reply(error.or(self.reply.take()).unwrap_or_else(unreadable))
     }
 

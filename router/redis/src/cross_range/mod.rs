@@ -46,6 +46,7 @@ use rangekv_router::txn::work::{
 use schedule::RoundSchedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use ExecutionStep::{GiveUp, Inquire, Killed, Last, More, Offload};
 
 /// One Redis command, or those of an `EXEC` or a pipeline, as the work of a transaction across ranges.
 pub struct CrossRangeCommands {
@@ -400,22 +401,20 @@ impl CrossRangeCommands {
                 one.reply = Some(reply);
                 return Ok(true);
             }
-            ExecutionStep::Killed(reply) if self.request.sent_as == SubmissionMode::Exec => {
+            Killed(reply) if self.request.sent_as == SubmissionMode::Exec => {
                 one.killed = Some(reply);
                 TxnNextStep::Again
             }
-            ExecutionStep::GiveUp(_) if self.is_eager && !one.is_barrier() => {
+            GiveUp(_) if self.is_eager && !one.is_barrier() => {
                 self.is_eager = false;
                 TxnNextStep::Again
             }
-            ExecutionStep::Killed(reply) | ExecutionStep::GiveUp(reply) => {
-                TxnNextStep::GiveUp(reply)
-            }
-            ExecutionStep::Offload => {
+            Killed(reply) | GiveUp(reply) => TxnNextStep::GiveUp(reply),
+            Offload => {
                 self.current.stage = CommandsStage::Offloaded;
                 TxnNextStep::Offload
             }
-            ExecutionStep::Inquire(protocol, db, args) => {
+            Inquire(protocol, db, args) => {
                 let frontend = self.request.frontend.as_ref();
                 let frontend = frontend.filter(|_| mode != AttemptMode::Member);
                 let frontend = frontend.ok_or(TxnNextStep::Yield)?;
@@ -424,27 +423,25 @@ impl CrossRangeCommands {
                 self.current.stage = CommandsStage::Inquiring(inquiry);
                 TxnNextStep::Inquire(question)
             }
-            ExecutionStep::Last(sub_requests)
+            Last(sub_requests)
                 if mode == AttemptMode::Optimistic
                     && sub_requests.iter().any(SubRequest::writes) =>
             {
                 self.reads = false;
                 TxnNextStep::Again
             }
-            ExecutionStep::Last(sub_requests) => {
+            Last(sub_requests) => {
                 self.current.asked.push(at);
                 self.add(at, sub_requests, routes);
                 return Ok(true);
             }
             // What a scan finds can't be predicted.
-            ExecutionStep::More(_) if mode == AttemptMode::Member && one.scans_keyspace() => {
-                TxnNextStep::Yield
-            }
-            ExecutionStep::More(_) if mode == AttemptMode::Optimistic && one.scans_keyspace() => {
+            More(_) if mode == AttemptMode::Member && one.scans_keyspace() => TxnNextStep::Yield,
+            More(_) if mode == AttemptMode::Optimistic && one.scans_keyspace() => {
                 self.reads = false;
                 TxnNextStep::Again
             }
-            ExecutionStep::More(sub_requests) => {
+            More(sub_requests) => {
                 self.add(at, sub_requests, routes);
                 return Ok(false);
             }

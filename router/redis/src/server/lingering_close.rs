@@ -16,11 +16,7 @@ const READS_MAX: u32 = 16;
 
 impl RedisClientConnection {
     /// Called when all replies are written. The last reply was the error.
-    pub(super) fn close_lingering(
-        &mut self,
-        scratch: &mut [u8],
-        now_ms: u64,
-    ) -> io::Result<PollAction> {
+    pub fn close_lingering(&mut self, scratch: &mut [u8], now_ms: u64) -> io::Result<PollAction> {
         let until_ms = match self.linger_until_ms {
             Some(until_ms) => until_ms,
             None => {

@@ -55,12 +55,8 @@ impl Session {
     pub(super) fn report_deletions(&mut self, number: u64, whole: &Bytes) {
         let (queue, places) = (&mut self.telemetry.deleting, std::cell::OnceCell::new());
         while let Some(deleting) = queue.front_mut().filter(|it| it.at.0 == number) {
-            let at = |place| {
-                places
-                    .get_or_init(|| parse::array(whole))
-                    .as_ref()?
-                    .get(place)
-            };
+            let parsed = || places.get_or_init(|| parse::array(whole));
+            let at = |place| parsed().as_ref()?.get(place);
             let reply: &Bytes = deleting.at.1.and_then(at).unwrap_or(whole);
             if let Some(count) = parse::int(reply) {
                 deleting.count = count as u64;

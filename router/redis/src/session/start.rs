@@ -21,6 +21,7 @@ use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{CallOutcome, Dispatcher, RangeCall};
 use rangekv_router::stores::StoreSender;
 use std::sync::Arc;
+use CommandStage::{Answered, Done, OneRange, Running, Waiting};
 
 impl Session {
     /// Starts the [next](super::pipeline::Pipeline::is_next) command, unless its job has to wait for earlier ones.
@@ -32,9 +33,7 @@ impl Session {
         stores: &dyn StoreSender,
     ) -> CommandStage {
         match self.start_job(command, now_ms, stores) {
-            CommandStage::Done(reply) if transaction::is_finished_here(command.spec) => {
-                CommandStage::Answered(reply)
-            }
+            Done(reply) if transaction::is_finished_here(command.spec) => Answered(reply),
             stage => stage,
         }
     }
@@ -71,7 +70,7 @@ impl Session {
         }
         let spec = command.spec;
         if self.is_held(spec, &command.args, now_ms) {
-            return CommandStage::Waiting;
+            return Waiting;
         }
         if command.context.is_tracked {
             self.remember(command);
@@ -116,11 +115,11 @@ impl Session {
         };
         let placed = place(&self.calls, spec, &record_keys, &first_key);
         if self.frontend.config.orders_pipelines && !self.keeps_order(command, &placed) {
-            return CommandStage::Waiting;
+            return Waiting;
         }
         if !spec.is_readonly() {
             if !self.pipeline.may_write(command, &record_keys) {
-                return CommandStage::Waiting;
+                return Waiting;
             }
             if spec.flags.contains(CommandFlags::BLOCKING) {
                 if let Some(stage) = BlockedWait::before_try(self, command, now_ms) {
@@ -193,11 +192,10 @@ impl Session {
         entry.expect("a start removes no entry").command = Some(command);
         match started {
             Err(refusal) => self.set_reply(number, refusal, now_ms),
-            Ok(CommandStage::Waiting) => return false,
+            Ok(Waiting) => return false,
             // A wait begins in the next turn. If it ended at once, its command would start here again and again.
-            Ok(CommandStage::Running(job)) if !job.only_waits() => {
-                self.pipeline
-                    .set_stage(number, CommandStage::Running(job), now_ms);
+            Ok(Running(job)) if !job.only_waits() => {
+                self.pipeline.set_stage(number, Running(job), now_ms);
                 self.poll(number, now_ms, stores);
             }
             Ok(stage) => self.pipeline.set_stage(number, stage, now_ms),
@@ -231,7 +229,7 @@ impl Session {
     ) -> Option<CallOutcome> {
         let number = call.id.command;
         let route = match self.pipeline.get(number).map(PipelineEntry::stage) {
-            Some(CommandStage::OneRange(_)) => match self.place_again(&call) {
+            Some(OneRange(_)) => match self.place_again(&call) {
                 Some(KeyRangeSpread::One(route)) => Some(route),
                 Some(KeyRangeSpread::Unknown(key)) => {
                     call.key = key;
@@ -243,7 +241,7 @@ impl Session {
                     return None;
                 }
             },
-            Some(CommandStage::Running(_)) => self.calls.lookup(&call.key),
+            Some(Running(_)) => self.calls.lookup(&call.key),
             None if self.is_arriving(number) => self.calls.lookup(&call.key),
             // It is a chunk of an upload that was given up.
             _ => return None,

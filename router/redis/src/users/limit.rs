@@ -138,10 +138,8 @@ impl RateLimiter {
             self.recent = (self.recent.0 / 2, self.recent.1 / 2);
         }
         self.recent = (self.recent.0 + commands, self.recent.1 + bytes);
-        let costs_ns = [
-            commands * self.command_ns(),
-            time_ns(bytes, self.limit.bytes),
-        ];
+        let bytes_ns = time_ns(bytes, self.limit.bytes);
+        let costs_ns = [commands * self.command_ns(), bytes_ns];
         let earliest_ns = (now_ms * MS_NS).saturating_sub(BURST_NS);
         for (paid_ns, cost_ns) in self.paid_until_ns.iter_mut().zip(costs_ns) {
             *paid_ns = earliest_ns.max(*paid_ns).saturating_add(cost_ns);

@@ -100,11 +100,8 @@ struct GroupEntry {
 
 impl CommitGroup {
     /// Takes members from the front of the queue. Those that fit into no group are given back.
-    pub fn form(
-        coordinator: &mut GroupCoordinator,
-        stores: &dyn StoreSender,
-    ) -> Option<CommitGroup> {
-        let mut group = CommitGroup::default();
+    pub fn form(coordinator: &mut GroupCoordinator, stores: &dyn StoreSender) -> Option<Self> {
+        let mut group = Self::default();
         let routes = coordinator.shared.cache.snapshot().cache;
         let evaluator = coordinator.queue.front()?.transaction.evaluator;
         let (mut lock_keys, mut bytes) = (0, 0);

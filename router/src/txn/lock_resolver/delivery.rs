@@ -19,6 +19,7 @@ use std::hash::BuildHasherDefault;
 const RELEASE_MS: u64 = 6_000;
 
 /// A message until it is answered.
+#[derive(Default)]
 pub(super) struct PendingRequest {
     pub id: TxnAttemptId,
     pub round: u64,
@@ -41,13 +42,7 @@ impl PendingRequest {
             id,
             round,
             participant,
-            lock_keys: Vec::new(),
-            release: None,
-            first_ms: None,
-            tries: 0,
-            at_once: 0,
-            asked: None,
-            due_ms: 0,
+            ..Default::default()
         }
     }
 
@@ -176,12 +171,7 @@ impl LockedResolver<'_> {
     }
 
     /// Sends a request again that has come back with an error.
-    pub(super) fn try_again(
-        &mut self,
-        token: u64,
-        mut pending: PendingRequest,
-        error: &RequestError,
-    ) {
+    pub fn try_again(&mut self, token: u64, mut pending: PendingRequest, error: &RequestError) {
         let mut pause_ms = backoff_ms(pending.tries);
         if *error == RequestError::AtWork {
             pause_ms = self.policy.at_work_ms;

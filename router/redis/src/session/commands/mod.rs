@@ -32,11 +32,8 @@ use rangekv_model_redis::reply::{self, ReplyWriter};
 /// The reply to `command HELP`. As in Redis, a heading and the lines about `HELP` itself stand around `lines`.
 pub(crate) fn help(protocol: RespVersion, command: &str, lines: &[&str]) -> Bytes {
     let heading = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-    let all = [
-        &[heading.as_str()],
-        lines,
-        &["HELP", "    Prints this help."],
-    ];
+    let footer = ["HELP", "    Prints this help."];
+    let all = [&[heading.as_str()], lines, &footer];
     reply::lines(protocol, &all.concat())
 }
 

@@ -38,6 +38,7 @@ use rangekv_router::stores::StoreSender;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::repeat;
 use std::sync::Arc;
+use RouterAction::{Local, Multi, Subscription};
 
 /// Messages are moved to the buffer of replies until it holds this many bytes.
 const MOVED_BYTES: usize = 256 << 10;
@@ -173,7 +174,7 @@ impl Session {
     /// Whether the last command taken in must run before the next is taken in.
     pub(crate) fn awaits_subscription(&self) -> bool {
         let last = self.pipeline.last_waiting();
-        last.is_some_and(|command| matches!(command.spec.action, RouterAction::Subscription(_)))
+        last.is_some_and(|command| matches!(command.spec.action, Subscription(_)))
     }
 
     /// The reply in the subscriber mode of RESP2 to a command that is refused or answered
@@ -182,16 +183,14 @@ impl Session {
         if self.state.protocol == RespVersion::Resp3 || self.pubsub.is_empty() {
             return None;
         }
-        if spec.action == RouterAction::Local(ConnectionCommand::Ping) && args.len() <= 2 {
+        if spec.action == Local(ConnectionCommand::Ping) && args.len() <= 2 {
             let mut reply = ReplyWriter::new(RespVersion::Resp2);
             let text = args.get(1).map_or(&b""[..], |text| text);
             reply.array(2).bulk(b"pong").bulk(text);
             return Some(reply.finish());
         }
         use ConnectionCommand::{Ping, Quit, Reset};
-        if let RouterAction::Subscription(_) | RouterAction::Local(Ping | Quit | Reset) =
-            spec.action
-        {
+        if let Subscription(_) | Local(Ping | Quit | Reset) = spec.action {
             return None;
         }
         let mut name = spec.name.to_owned();
@@ -200,9 +199,7 @@ impl Session {
             name.push_str(&String::from_utf8_lossy(sub).to_ascii_lowercase());
         }
         let said = match spec.action {
-            RouterAction::Multi(TransactionCommand::Exec) => {
-                "EXECABORT Transaction discarded because of:"
-            }
+            Multi(TransactionCommand::Exec) => "EXECABORT Transaction discarded because of:",
             _ => "ERR",
         };
         Some(reply::error(&format!(

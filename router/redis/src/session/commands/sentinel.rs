@@ -88,15 +88,11 @@ impl SentinelView {
         };
         let address = format!("{}:{}", store.host(here), store.port);
         let mut fields = self.node(store, here, address, flags);
-        fields.extend([
-            ("role-reported", "slave".into()),
-            ("master-link-status", link.into()),
-        ]);
+        fields.push(("role-reported", "slave".into()));
+        fields.push(("master-link-status", link.into()));
         if let Some(master) = self.master(name) {
-            fields.extend([
-                ("master-host", master.host(here).into()),
-                ("master-port", master.port.to_string()),
-            ]);
+            fields.push(("master-host", master.host(here).into()));
+            fields.push(("master-port", master.port.to_string()));
         }
         fields
     }

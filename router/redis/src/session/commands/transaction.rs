@@ -42,6 +42,9 @@ use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, number, reply};
 use rangekv_proto::Response;
 use rangekv_router::stores::StoreSender;
+use BroadcastCommand::{Clients, Listen, Scripts};
+use ConnectionCommand::{Client, Config, Hello, Ping, Quit, Reset};
+use TransactionCommand::{Begin, Discard, Exec, Unwatch, Watch};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
@@ -228,8 +231,7 @@ impl Session {
     ) -> Option<Bytes> {
         // This applies outside a transaction, too.
         if found.is_some_and(|spec| {
-            spec.action == RouterAction::Multi(TransactionCommand::Exec)
-                && !spec.accepts(args.len())
+            spec.action == RouterAction::Multi(Exec) && !spec.accepts(args.len())
         }) {
             self.transaction.reset();
             let why = "wrong number of arguments for 'exec' command";
@@ -282,28 +284,26 @@ impl Session {
     ) -> MultiStep {
         let transaction = &mut self.transaction;
         MultiStep::Reply(match (action, transaction.open) {
-            (TransactionCommand::Begin, true) => reply::error("ERR MULTI calls can not be nested"),
-            (TransactionCommand::Begin, false) => {
+            (Begin, true) => reply::error("ERR MULTI calls can not be nested"),
+            (Begin, false) => {
                 transaction.open = true;
                 self.invalidations.forget_targets();
                 reply::ok()
             }
-            (TransactionCommand::Watch, true) => {
-                reply::error("ERR WATCH inside MULTI is not allowed")
-            }
-            (TransactionCommand::Watch, false) => {
+            (Watch, true) => reply::error("ERR WATCH inside MULTI is not allowed"),
+            (Watch, false) => {
                 transaction.unconfirmed += 1;
                 return MultiStep::Send(spec);
             }
-            (TransactionCommand::Unwatch, _) | (TransactionCommand::Discard, true) => {
+            (Unwatch, _) | (Discard, true) => {
                 transaction.reset();
                 reply::ok()
             }
-            (TransactionCommand::Discard | TransactionCommand::Exec, false) => {
+            (Discard | Exec, false) => {
                 let name = spec.name.to_ascii_uppercase();
                 reply::error(&format!("ERR {name} without MULTI"))
             }
-            (TransactionCommand::Exec, true) => return self.exec(args, context),
+            (Exec, true) => return self.exec(args, context),
         })
     }
 
@@ -376,19 +376,15 @@ impl Session {
     pub(crate) fn await_reply(&mut self, command: &PendingCommand) {
         let (spec, args, number) = (command.spec, &command.args, command.number);
         let is_awaited = match spec.action {
-            RouterAction::Multi(TransactionCommand::Watch)
+            RouterAction::Multi(Watch)
             | RouterAction::Node(CrossNodeCommand::ConfigSet | CrossNodeCommand::ChangeUsers) => {
                 true
             }
             // It takes the rights of the user when it starts, and a `RESET` behind it would give it those of `default`.
             RouterAction::Node(CrossNodeCommand::Search(_)) => !self.login.is_free,
             // They change the connection when they run.
-            RouterAction::Broadcast(BroadcastCommand::Clients | BroadcastCommand::Listen(_)) => {
-                true
-            }
-            RouterAction::Broadcast(BroadcastCommand::Scripts) => {
-                !args[1].eq_ignore_ascii_case(b"load")
-            }
+            RouterAction::Broadcast(Clients | Listen(_)) => true,
+            RouterAction::Broadcast(Scripts) => !args[1].eq_ignore_ascii_case(b"load"),
             _ => false,
         };
         if is_awaited {
@@ -408,9 +404,7 @@ impl Session {
         let (spec, context) = (command.spec, command.context);
         let args = std::mem::take(&mut command.args);
         let stage = match spec.action {
-            RouterAction::Multi(TransactionCommand::Watch) => {
-                CommandStage::Done(self.watched(&args, reply, context))
-            }
+            RouterAction::Multi(Watch) => CommandStage::Done(self.watched(&args, reply, context)),
             _ => self.executed(&args, reply, context, now_ms, stores),
         };
         self.pipeline.set_stage(number, stage, now_ms);
@@ -523,7 +517,7 @@ impl Session {
             )),
             // As in Redis, all confirmations stand in the place of one reply.
             Subscription(action) => Some(self.change_subscriptions(action, row, args)),
-            Local(ConnectionCommand::Config) | Node(CrossNodeCommand::ConfigSet) => {
+            Local(Config) | Node(CrossNodeCommand::ConfigSet) => {
                 let reply = self.queued_config(args, &mut job.settings);
                 job.configuring.extend(reply.is_none().then_some(place));
                 reply
@@ -538,7 +532,7 @@ impl Session {
                 self.request(search, number, place)
             }
             // An earlier command of the transaction may have subscribed.
-            Local(ping @ ConnectionCommand::Ping) => {
+            Local(ping @ Ping) => {
                 let pong = self.in_subscriber_mode(row, args);
                 pong.or_else(|| Some(self.connection_command(ping, args, now_ms)))
             }
@@ -561,11 +555,8 @@ impl Session {
 /// Whether the command is handled as usual even between `MULTI` and `EXEC`.
 fn is_never_queued(spec: &CommandSpec) -> bool {
     match spec.action {
-        RouterAction::Multi(action) => action != TransactionCommand::Unwatch,
-        action => matches!(
-            action,
-            RouterAction::Local(ConnectionCommand::Reset | ConnectionCommand::Quit)
-        ),
+        RouterAction::Multi(action) => action != Unwatch,
+        action => matches!(action, RouterAction::Local(Reset | Quit)),
     }
 }
 
@@ -576,10 +567,8 @@ fn refusal(spec: &'static CommandSpec, args: &[Bytes], follows_search: bool) -> 
     let replies = |subcommand: &Bytes| subcommand.eq_ignore_ascii_case(b"reply");
     match spec.action {
         // They change how replies are written, the transaction's own reply included.
-        RouterAction::Local(ConnectionCommand::Hello) => Some(not_allowed()),
-        RouterAction::Local(ConnectionCommand::Client) if args.get(1).is_some_and(replies) => {
-            Some(not_allowed())
-        }
+        RouterAction::Local(Hello) => Some(not_allowed()),
+        RouterAction::Local(Client) if args.get(1).is_some_and(replies) => Some(not_allowed()),
         _ if spec.flags.contains(CommandFlags::NO_MULTI) => Some(not_allowed()),
         // They ask other nodes after the transaction was executed.
         RouterAction::Node(CrossNodeCommand::Wait) => None,

@@ -38,6 +38,7 @@ use rangekv_router::txn::run::TxnResult;
 use rangekv_router::txn::work::{TxnWork, WorkName};
 use rangekv_router::txn::TxnFailure;
 use std::collections::BTreeSet;
+use CrossRangePlan::{MoveElement, MoveLastElement, Script};
 
 /// The most members of a batch, and of one whose scripts run on predictions.
 const MEMBERS_MAX: usize = 256;
@@ -179,10 +180,7 @@ fn pop_behind_push(session: &Session, first: u64, members: usize) -> Option<usiz
         }
         // Of the pops, only those that move an element add one, at their last key.
         if pops {
-            let moves = matches!(
-                command.spec.plan,
-                CrossRangePlan::MoveElement | CrossRangePlan::MoveLastElement
-            );
+            let moves = matches!(command.spec.plan, MoveElement | MoveLastElement);
             pushed.extend(keys.pop().filter(|_| moves));
         } else if !command.spec.is_readonly() {
             pushed.extend(keys);
@@ -204,7 +202,7 @@ fn with_predictions(session: &Session, first: u64, now_ms: u64) -> Option<usize>
         let route = keys.first().and_then(|key| routes.lookup(key));
         route.is_some_and(|route| !keys.iter().all(|key| route.range.contains(key)))
     };
-    let may_write = script.spec.plan == CrossRangePlan::Script && !script.spec.is_readonly();
+    let may_write = script.spec.plan == Script && !script.spec.is_readonly();
     if !may_write || !reaches_out(session, script, now_ms) && !is_spread() {
         return None;
     }
@@ -232,7 +230,7 @@ fn in_their_ranges(
             break;
         };
         range_changes += usize::from(last_range.replace(range).is_some_and(|it| it != range));
-        if command.spec.plan == CrossRangePlan::Script {
+        if command.spec.plan == Script {
             scripts = ScriptPlacement::InRanges;
         }
         keys.push(own_keys);
@@ -252,8 +250,8 @@ fn place(session: &Session, command: &PendingCommand, now_ms: u64) -> Option<Mem
     let routes = session.calls.routes();
     let range = &routes.lookup(keys.first()?)?.range;
     let fits = |key: &Bytes| {
-        let is_placed = range.contains(key)
-            || command.spec.plan != CrossRangePlan::Script && routes.lookup(key).is_some();
+        let is_placed =
+            range.contains(key) || command.spec.plan != Script && routes.lookup(key).is_some();
         is_placed && !session.frontend.transactions.conflicts.has(key, now_ms)
     };
     keys.iter().all(fits).then_some((range.id, keys))

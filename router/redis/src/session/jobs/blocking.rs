@@ -281,10 +281,7 @@ impl CommandJob for BlockedWait {
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
-        let of_run = self
-            .run
-            .as_ref()
-            .map_or(u64::MAX, TxnCoordinator::next_timer);
+        let of_run = self.run.as_ref().map_or(u64::MAX, |run| run.next_timer());
         Some(self.timer_ms.min(of_run))
     }
 

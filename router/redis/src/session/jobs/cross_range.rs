@@ -145,11 +145,8 @@ fn work(
     let commands = if is_exec(spec) {
         CrossRangeCommands::exec(frontend, protocol, args, origin)?
     } else if spec.action == RouterAction::Multi(TransactionCommand::Watch) {
-        return Some(Box::new(KeyVersionsRead::new(
-            KeyVersionKind::Stamp,
-            db,
-            keys,
-        )));
+        let read = KeyVersionsRead::new(KeyVersionKind::Stamp, db, keys);
+        return Some(Box::new(read));
     } else if blocking_read::has_open_end(spec, args) {
         let ends = KeyVersionsRead::new(KeyVersionKind::StreamEnd, db, keys);
         return Some(Box::new(ends));

@@ -197,12 +197,8 @@ impl ScatterGatherJob {
                 for part in &self.parts {
                     take_records(&mut all, part.reply.as_ref()?)?;
                 }
-                Some(raw_reads::evaluate_over(
-                    &all,
-                    self.protocol,
-                    db,
-                    &self.args,
-                ))
+                let reply = raw_reads::evaluate_over(&all, self.protocol, db, &self.args);
+                Some(reply)
             }
             ReplyMerge::Lcs => {
                 let mut values = [Bytes::new(), Bytes::new()];

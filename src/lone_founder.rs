@@ -42,10 +42,8 @@ struct FoundingRecord {
 pub fn watch(
     membership: &Arc<Membership>,
 ) -> anyhow::Result<impl Future<Output = anyhow::Result<()>>> {
-    let (membership, files) = (
-        membership.clone(),
-        membership.with_data(|it| it.files.clone()),
-    );
+    let membership = membership.clone();
+    let files = membership.with_data(|it| it.files.clone());
     let read = |files: &dyn DataDirFiles| {
         atomic_file::read_expendable::<FoundingRecord>(files, KIND, FORMAT)
     };
@@ -87,10 +85,8 @@ pub async fn obtain(
     membership: &Arc<Membership>,
     options: &NodeOptions,
 ) -> anyhow::Result<()> {
-    if !matches!(
-        options.first_start,
-        FirstStartMode::Wait | FirstStartMode::Join(_)
-    ) {
+    let mode = &options.first_start;
+    if !matches!(mode, FirstStartMode::Wait | FirstStartMode::Join(_)) {
         let address = membership.addresses().grpc.clone();
         if !is_loopback(&address) {
             wait_for_network(&address).await;
@@ -102,7 +98,7 @@ pub async fn obtain(
         };
         membership.with_data(|data| atomic_file::write(&*data.files, KIND, FORMAT, &record))?;
     }
-    identity::obtain(world, membership, &options.first_start, options.data_ranges).await
+    identity::obtain(world, membership, mode, options.data_ranges).await
 }
 
 /// Nobody can call while the network is down (silence-founds-nothing).

@@ -22,7 +22,7 @@ use rangekv_net::dial::Dialer;
 use rangekv_node::admin::history;
 use rangekv_node::health::monitor;
 use rangekv_node::identity::address_book::AddressBook;
-use rangekv_node::identity::membership::{Membership, StoreAddresses};
+use rangekv_node::identity::membership::Membership;
 use rangekv_node::identity::{is_loopback, DataDir, FirstStartMode, Identity};
 use rangekv_node::world::World;
 use rangekv_proto::StoreId;
@@ -311,13 +311,9 @@ async fn end(node: &Arc<RunningNode>, worker: JoinHandle<Worker>) -> anyhow::Res
 fn announce(node: &RunningNode, access: &AccessControl, kv: Option<&str>) {
     let scheme = access.scheme();
     let tls = access.tls.as_ref().map_or("", |_| " (TLS)");
-    let StoreAddresses {
-        grpc,
-        redis,
-        dynamo,
-        http,
-        ..
-    } = node.membership.addresses();
+    let addresses = node.membership.addresses();
+    let (grpc, redis) = (&addresses.grpc, &addresses.redis);
+    let (dynamo, http) = (&addresses.dynamo, &addresses.http);
     tracing::info!(
         node = node.identity.name,
         store = node.identity.store,

@@ -79,11 +79,8 @@ pub async fn watch(node: Arc<Node>, frontend: Arc<RedisFrontend>) {
                 clients = frontend.clients.count(),
                 "closing the connections of Redis clients, so that they ask the sentinels"
             );
-            frontend
-                .clients
-                .all()
-                .iter()
-                .for_each(|client| client.control.finish());
+            let clients = frontend.clients.all();
+            clients.iter().for_each(|client| client.control.finish());
         }
         if has_masters {
             waits_kept_since = node.world.uptime();

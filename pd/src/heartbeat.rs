@@ -156,11 +156,8 @@ impl HeartbeatClient {
     /// Builds the next heartbeat of the store's `report` about itself. In that, `ranges` has every range that the store leads, and
     /// `replicas` all its other replicas. The ticket identifies the heartbeat when the outcome is reported.
     pub fn build(&mut self, now_ms: u64, report: Heartbeat) -> (u64, Heartbeat) {
-        let led: BTreeMap<u64, RangeReport> = report
-            .ranges
-            .into_iter()
-            .filter_map(|r| Some((r.range.as_ref()?.id, r)))
-            .collect();
+        let with_id = |r: RangeReport| Some((r.range.as_ref()?.id, r));
+        let led = BTreeMap::from_iter(report.ranges.into_iter().filter_map(with_id));
         let mut reported = self.acknowledged.keys().chain(&self.unacknowledged);
         let is_old = |last_ms| now_ms.saturating_sub(last_ms) >= FULL_MS;
         let full = self.full_wanted

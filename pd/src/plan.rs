@@ -90,10 +90,8 @@ fn place(
         }
         return NextStep::Step(PlannedStep::Change(vec![MemberChange::AddLearner(missing)]));
     }
-    let promoted: Vec<&Replica> = replicas
-        .iter()
-        .filter(|r| r.role == ReplicaRole::Learner && voters.contains(&r.store))
-        .collect();
+    let is_promoted = |r: &&Replica| r.role == ReplicaRole::Learner && voters.contains(&r.store);
+    let promoted = Vec::from_iter(replicas.iter().filter(is_promoted));
     for learner in &promoted {
         let there = name(stores, learner.store);
         match find(stores, learner.store) {
@@ -108,10 +106,8 @@ fn place(
             return NextStep::Wait(format!("the replica on {there} catches up"));
         }
     }
-    let demoted: Vec<&Replica> = replicas
-        .iter()
-        .filter(|r| r.role == ReplicaRole::Voter && !voters.contains(&r.store))
-        .collect();
+    let is_demoted = |r: &&Replica| r.role == ReplicaRole::Voter && !voters.contains(&r.store);
+    let demoted = Vec::from_iter(replicas.iter().filter(is_demoted));
     if !promoted.is_empty() || !demoted.is_empty() {
         return exchange(voters, promoted, demoted, range, stores);
     }

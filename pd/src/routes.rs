@@ -71,10 +71,8 @@ impl ReportedRoutes {
 
     /// The route of the range that holds `key`.
     pub fn lookup(&self, key: &[u8]) -> Option<&Route> {
-        let (_, id) = self
-            .by_start
-            .range::<[u8], _>((Unbounded, Included(key)))
-            .next_back()?;
+        let up_to_key = (Unbounded, Included(key));
+        let (_, id) = self.by_start.range::<[u8], _>(up_to_key).next_back()?;
         self.get(*id).filter(|route| route.range.contains(key))
     }
 

@@ -172,10 +172,8 @@ impl LoadHistory {
             length_ms,
             ..LoadInterval::default()
         };
-        self.columns
-            .entry(start_ms)
-            .or_insert_with(empty)
-            .add(column);
+        let sum = self.columns.entry(start_ms).or_insert_with(empty);
+        sum.add(column);
     }
 }
 

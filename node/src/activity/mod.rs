@@ -20,6 +20,7 @@ use rangekv_store::measure::activity::{ActivityEvent, LeaderChangeKind};
 use rangekv_store::metrics::Counter;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{OnceLock, Weak};
+use RangeEvent::{Election, Merge, Move, Split, Transfer};
 
 /// Other nodes can fetch so many of this store's columns.
 const OWN_COLUMNS: usize = 60;
@@ -70,11 +71,7 @@ fn events_between(
     now: &RangeDescriptor,
 ) -> impl Iterator<Item = RangeEvent> {
     let has_shrunk = !now.end.is_empty() && (before.end.is_empty() || now.end < before.end);
-    let reshaped = (now.end != before.end).then_some(if has_shrunk {
-        RangeEvent::Split
-    } else {
-        RangeEvent::Merge
-    });
+    let reshaped = (now.end != before.end).then_some(if has_shrunk { Split } else { Merge });
     let voters = |it: &RangeDescriptor| {
         let all = it.replicas.iter();
         let voters = all.filter(|it| it.role != ReplicaRole::Learner);
@@ -82,7 +79,7 @@ fn events_between(
     };
     reshaped
         .into_iter()
-        .chain((voters(before) != voters(now)).then_some(RangeEvent::Move))
+        .chain((voters(before) != voters(now)).then_some(Move))
 }
 
 impl StoreActivity {
@@ -113,13 +110,13 @@ impl StoreActivity {
                 ActivityEvent::Wait(lock_key, ns) => recent.add(lock_key, KeyLoad::of_wait(ns)),
                 ActivityEvent::Led(range, LeaderChangeKind::Election) => {
                     self.elections.increment();
-                    recent.present.add_event(RangeEvent::Election, range.0)
+                    recent.present.add_event(Election, range.0)
                 }
                 // A new range gets its first leader in the same way.
                 ActivityEvent::Led(range, LeaderChangeKind::Transfer)
                     if before.contains_key(&range) =>
                 {
-                    recent.present.add_event(RangeEvent::Transfer, range.0)
+                    recent.present.add_event(Transfer, range.0)
                 }
                 ActivityEvent::Led(..) => {}
             }

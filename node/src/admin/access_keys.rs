@@ -4,7 +4,7 @@
 //!
 //! Invariants: no command carries a secret, and only the answer to a key's creation does. Names are unique.
 
-use super::failure::AdminError;
+use super::failure::AdminError::{self, Invalid, NotFound, Refused};
 use super::wire::{AccessKey, SecretKey};
 use super::{ClusterAdmin, CALL_TIME_MAX};
 use bytes::Bytes;
@@ -70,7 +70,7 @@ impl ClusterAdmin<'_> {
         self.change_metadata(|records| {
             let found = find(records, key)?.key;
             if !may_be_last && stored(records).count() == 1 {
-                return Err(AdminError::Refused(format!(
+                return Err(Refused(format!(
                     "{} is the last access key. Without keys, everybody who reaches a DynamoDB address may do everything. \
                      Create another key first, or add --open", found.name
                 )));
@@ -86,25 +86,22 @@ pub fn stored(records: &Records) -> impl Iterator<Item = (&str, Result<SecretKey
     records.iter().filter_map(|(name, record)| {
         let id = name.strip_prefix(PREFIX)?;
         // The parser's own error might quote the secret.
-        let unreadable =
-            |_| AdminError::Refused(format!("the record of access key {id} is unreadable"));
+        let unreadable = |_| Refused(format!("the record of access key {id} is unreadable"));
         Some((id, serde_json::from_slice(record).map_err(unreadable)))
     })
 }
 
 /// Parses the grants of a key.
 pub fn grants(allow: &[String]) -> Result<Vec<Grant>, AdminError> {
-    allow
-        .iter()
-        .map(|text| text.parse().map_err(AdminError::Invalid))
-        .collect()
+    let parsed = allow.iter().map(|text| text.parse().map_err(Invalid));
+    parsed.collect()
 }
 
 fn create(records: &mut Records, new: &SecretKey) -> Result<SecretKey, AdminError> {
     for text in [&new.key.name, &new.key.id] {
         let legal = |b: u8| b.is_ascii_alphanumeric() || b"_-.@".contains(&b);
         if !(1..=NAME_BYTES_MAX).contains(&text.len()) || !text.bytes().all(legal) {
-            return Err(AdminError::Invalid(format!(
+            return Err(Invalid(format!(
                 "{text:?}: expected 1 to {NAME_BYTES_MAX} letters, digits, or any of _-.@"
             )));
         }
@@ -115,7 +112,7 @@ fn create(records: &mut Records, new: &SecretKey) -> Result<SecretKey, AdminErro
         if is_same && new.key.created_ms < old.key.created_ms + REPEAT_MS {
             return Ok(old);
         }
-        return Err(AdminError::Refused(format!(
+        return Err(Refused(format!(
             "access key {text} exists, and its secret is not shown again. Delete it, or choose another name"
         )));
     }
@@ -127,7 +124,7 @@ fn find(records: &Records, key: &str) -> Result<SecretKey, AdminError> {
     let mut readable = stored(records).filter_map(|(_, stored)| stored.ok());
     let found = readable.find(|stored| stored.key.name == key || stored.key.id == key);
     found.ok_or_else(|| {
-        AdminError::NotFound(format!(
+        NotFound(format!(
             "there is no access key {key}; see `rangekv ctl key list`"
         ))
     })
@@ -135,8 +132,7 @@ fn find(records: &Records, key: &str) -> Result<SecretKey, AdminError> {
 
 fn put(records: &mut Records, stored: &SecretKey) -> Result<(), AdminError> {
     grants(&stored.key.allow)?;
-    let record =
-        serde_json::to_vec(stored).map_err(|error| AdminError::Invalid(error.to_string()))?;
+    let record = serde_json::to_vec(stored).map_err(|error| Invalid(error.to_string()))?;
     records.insert(format!("{PREFIX}{}", stored.key.id), record.into());
     Ok(())
 }

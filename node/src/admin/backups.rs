@@ -268,11 +268,9 @@ impl ClusterAdmin<'_> {
             node.world.sleep(POLL_INTERVAL).await;
             // An empty read finds the leader.
             node.stores.want_route(&start);
-            self.read(&Load {
-                kind: Some(load::Kind::Get(Bytes::new())),
-                ..load.clone()
-            })
-            .await?;
+            let mut empty = load.clone();
+            empty.kind = Some(load::Kind::Get(Bytes::new()));
+            self.read(&empty).await?;
         }
     }
 }
@@ -282,22 +280,19 @@ pub fn backup_info(node: &Node) -> Option<BackupInfo> {
     let status = node.backups.status();
     let age_ms = status.age_ms(node.time_ms())?;
     let continuous = status.continuous.as_ref();
-    let points = status
-        .newest()
-        .or(continuous.and_then(|it| it.points.as_ref()))?;
-    let verified_ms = points
-        .verification
-        .map(|it| it.time_ms)
-        .or(continuous.map(|it| it.since_ms));
+    let shipped = continuous.and_then(|it| it.points.as_ref());
+    let points = status.newest().or(shipped)?;
+    let verified_ms = points.verification.map(|it| it.time_ms);
+    let unverified_since_ms = verified_ms.or(continuous.map(|it| it.since_ms));
     Some(BackupInfo {
         target: points.target.clone(),
         store: continuous.map(|it| it.store),
         oldest_ms: Some(points.oldest_ms).filter(|ms| *ms != 0),
         newest_ms: Some(points.newest_ms).filter(|ms| *ms != 0),
         age_ms,
-        verified_ms: points.verification.map(|it| it.time_ms),
+        verified_ms,
         verified_percent: points.verification.map_or(0, |it| it.percent),
-        verification_age_ms: verified_ms.map_or(age_ms, |ms| node.time_ms().abs_diff(ms)),
+        verification_age_ms: unverified_since_ms.map_or(age_ms, |ms| node.time_ms().abs_diff(ms)),
         incident: continuous
             .filter(|it| node.time_ms().abs_diff(it.incident_ms) < INCIDENT_SHOWN_MS)
             .map(|it| it.incident.clone()),

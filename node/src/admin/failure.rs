@@ -38,11 +38,9 @@ impl AdminError {
 impl From<RouterError> for AdminError {
     fn from(error: RouterError) -> Self {
         match error {
-            RouterError::Invalid(why) => AdminError::Refused(why),
-            RouterError::OutcomeUnknown(why) | RouterError::ReplyLost(why) => {
-                AdminError::Unknown(why)
-            }
-            error => AdminError::Unavailable(error.to_string()),
+            RouterError::Invalid(why) => Self::Refused(why),
+            RouterError::OutcomeUnknown(why) | RouterError::ReplyLost(why) => Self::Unknown(why),
+            error => Self::Unavailable(error.to_string()),
         }
     }
 }

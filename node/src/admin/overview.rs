@@ -123,11 +123,8 @@ impl ClusterAdmin<'_> {
                     Ok(status) => ReplicaState::Raft(raft_state(&status)),
                     Err(error) => ReplicaState::Error(error.to_string()),
                 };
-                ReplicaDetail {
-                    id,
-                    store: store.0,
-                    state,
-                }
+                let store = store.0;
+                ReplicaDetail { id, store, state }
             }
         };
         let replicas = futures::future::join_all(descriptor.replicas.iter().map(ask)).await;

@@ -7,7 +7,7 @@
 //!
 //! While the placement driver has no leader, merges and transfers are still carried out ([`super::direct_orders`]).
 
-use super::failure::AdminError;
+use super::failure::AdminError::{self, Invalid, NotFound, Refused, Unavailable, Unknown};
 use super::forward::{inspect, NotPdLeader};
 use super::overview::{range_info, route_of};
 use super::raft_state::known_leader;
@@ -28,6 +28,8 @@ use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, Route, StoreId, PLACEM
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use ManualOperator::{Merge, Split, TransferLeader};
+use RangeOrderStatus::{Later, Met, Order};
 
 /// A merge may take a transfer first, and each step waits for a heartbeat.
 const MERGE_TIME_MAX: Duration = Duration::from_secs(8);
@@ -46,7 +48,7 @@ impl ClusterAdmin<'_> {
         }
         let last = self.node.layout().last();
         match keys::slot_and_database(&key).filter(|_| !self.passed_on) {
-            Some((_, db)) if db.number > last => Err(AdminError::Invalid(format!(
+            Some((_, db)) if db.number > last => Err(Invalid(format!(
                 "there is no database {db}: expected 0 to {last}"
             ))),
             _ => Ok(key),
@@ -78,7 +80,7 @@ impl ClusterAdmin<'_> {
         // Which ranges are meant is decided once: after a merge, the range has another neighbour.
         let meant = direct_orders::neighbours(self.node, left);
         let merged = match self.of_leader(command, || merge(self.node, left)).await {
-            Err(AdminError::Unavailable(why)) if !self.passed_on => {
+            Err(Unavailable(why)) if !self.passed_on => {
                 tracing::info!(%left, why, "merging without the placement driver");
                 let (left, right) = meant?;
                 let merged = direct_orders::merge(self.node, &left, &right).await?;
@@ -107,7 +109,7 @@ impl ClusterAdmin<'_> {
         };
         let here = || see_to(self.node, CALL_TIME_MAX, &status);
         let done = match self.of_leader(command, here).await {
-            Err(AdminError::Unavailable(why)) if !self.passed_on => {
+            Err(Unavailable(why)) if !self.passed_on => {
                 tracing::info!(%range, why, "transferring a leader without the placement driver");
                 LeaderTransferSummary {
                     range: range.0,
@@ -157,34 +159,32 @@ async fn see_to<T>(
         let changed = node.placement.changed(until);
         let seen = inspect(node, |leader, state| {
             let wanted = match status(leader, state)? {
-                RangeOrderStatus::Order(wanted) => wanted,
+                Order(wanted) => wanted,
                 other => return Ok(other),
             };
             begun = begun.or_else(|| under_way(leader, &wanted));
             let later = match begun {
                 Some(id) => match follow(leader, id, &wanted)? {
-                    Some(what) => AdminError::Unknown(what),
+                    Some(what) => Unknown(what),
                     None => {
                         begun = None;
-                        AdminError::Refused("something more urgent comes first".into())
+                        Refused("something more urgent comes first".into())
                     }
                 },
                 None => match in_the_way(leader, &wanted) {
-                    Some(busy) => AdminError::Refused(busy.under_way()),
+                    Some(busy) => Refused(busy.under_way()),
                     None => {
                         let id = leader.submit(node.world.now_ms(), state, wanted);
-                        begun = Some(id.map_err(AdminError::Refused)?);
-                        AdminError::Unknown("it is ordered".into())
+                        begun = Some(id.map_err(Refused)?);
+                        Unknown("it is ordered".into())
                     }
                 },
             };
-            Ok(RangeOrderStatus::Later(later))
+            Ok(Later(later))
         });
         match seen.await? {
-            RangeOrderStatus::Met(done) => return Ok(done),
-            RangeOrderStatus::Later(failure) if node.world.uptime() >= until => {
-                return Err(failure.into())
-            }
+            Met(done) => return Ok(done),
+            Later(failure) if node.world.uptime() >= until => return Err(failure.into()),
             _ => _ = changed.await,
         }
     }
@@ -196,13 +196,11 @@ fn under_way(leader: &DriverLeaderState, wanted: &ManualOperator) -> Option<Oper
         .operators()
         .filter(|o| o.scheduler == SchedulerKind::Manual);
     let same = operators.find(|o| match (wanted, &o.goal) {
-        (ManualOperator::Split { range, key }, OperatorGoal::Split(at)) => {
-            o.range == *range && at == key
-        }
-        (ManualOperator::TransferLeader { range, to }, OperatorGoal::Lead(store)) => {
+        (Split { range, key }, OperatorGoal::Split(at)) => o.range == *range && at == key,
+        (TransferLeader { range, to }, OperatorGoal::Lead(store)) => {
             o.range == *range && store == to
         }
-        (ManualOperator::Merge { left, right }, _) => {
+        (Merge { left, right }, _) => {
             leader.merging() == Some((*left, *right)) && [left, right].contains(&&o.range)
         }
         _ => false,
@@ -214,7 +212,7 @@ fn under_way(leader: &DriverLeaderState, wanted: &ManualOperator) -> Option<Oper
 /// for a merge, any of the two ranges.
 fn in_the_way<'a>(leader: &'a DriverLeaderState, wanted: &ManualOperator) -> Option<&'a Operator> {
     match wanted {
-        ManualOperator::Merge { left, right } => {
+        Merge { left, right } => {
             let mut operators = leader.operators();
             operators.find(|o| o.range == *left || o.range == *right)
         }
@@ -236,7 +234,7 @@ fn follow(
         return Ok(None);
     };
     let continues = match wanted {
-        ManualOperator::Merge { left, right } => leader.merging() == Some((*left, *right)),
+        Merge { left, right } => leader.merging() == Some((*left, *right)),
         _ => false,
     };
     let ended = |why: &str| format!("operator {id} ({}) ended: {why}", operator.goal);
@@ -254,10 +252,8 @@ fn follow(
             Ok(Some(format!("it is tried again: {why}")))
         }
         OperatorState::Cancelled(_) => Ok(None),
-        OperatorState::StoppedByHand => Err(AdminError::Refused(ended(STOPPED_BY_HAND))),
-        OperatorState::Failed(why) | OperatorState::TimedOut(why) => {
-            Err(AdminError::Refused(ended(why)))
-        }
+        OperatorState::StoppedByHand => Err(Refused(ended(STOPPED_BY_HAND))),
+        OperatorState::Failed(why) | OperatorState::TimedOut(why) => Err(Refused(ended(why))),
     }
 }
 
@@ -268,32 +264,32 @@ fn split(
     range: Option<RangeId>,
     key: &Bytes,
 ) -> Result<RangeOrderStatus<SplitSummary>, AdminError> {
-    let unknown = || AdminError::Unavailable("the range that holds the key is not known".into());
+    let unknown = || Unavailable("the range that holds the key is not known".into());
     let routes: Vec<&Route> = leader.routes().iter().collect();
     let Some(at) = routes.iter().position(|r| r.range.contains(key)) else {
-        return Ok(RangeOrderStatus::Later(unknown()));
+        return Ok(Later(unknown()));
     };
     let holder = &routes[at].range;
     if holder.start == *key && at > 0 {
         let left = routes[at - 1];
         if left.range.end == *key && range.is_none_or(|asked| asked == left.range.id) {
-            return Ok(RangeOrderStatus::Met(SplitSummary {
+            return Ok(Met(SplitSummary {
                 left: info(left),
                 right: info(routes[at]),
             }));
         }
     }
     if !leader.is_ready(state) {
-        return Ok(RangeOrderStatus::Later(unknown()));
+        return Ok(Later(unknown()));
     }
     if let Some(asked) = range.filter(|asked| *asked != holder.id) {
-        return Err(AdminError::Invalid(format!(
+        return Err(Invalid(format!(
             "the key lies in range {}, not in range {asked}",
             holder.id
         )));
     }
     let (range, key) = (holder.id, key.clone());
-    Ok(unless_joint(holder, ManualOperator::Split { range, key }))
+    Ok(unless_joint(holder, Split { range, key }))
 }
 
 /// `store` as the leader of `range`, or what makes it so.
@@ -306,22 +302,20 @@ fn transfer(
     check_ready(leader, state)?;
     let route = reported(leader, range)?;
     if route.range.replica_on(store).is_none() {
-        return Err(AdminError::Refused(format!(
+        return Err(Refused(format!(
             "store {name} has no replica of range {range}"
         )));
     }
     let is_led = leader.range(range).is_some_and(|status| status.led);
     match route.leader {
-        Some(hint) if is_led && hint.store == store => {
-            Ok(RangeOrderStatus::Met(LeaderTransferSummary {
-                range: range.0,
-                leader: store.0,
-                term: hint.term,
-            }))
-        }
+        Some(hint) if is_led && hint.store == store => Ok(Met(LeaderTransferSummary {
+            range: range.0,
+            leader: store.0,
+            term: hint.term,
+        })),
         _ => Ok(unless_joint(
             &route.range,
-            ManualOperator::TransferLeader { range, to: store },
+            TransferLeader { range, to: store },
         )),
     }
 }
@@ -333,7 +327,7 @@ async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotPdLeader> {
         let right = leader.routes().lookup(&left.end);
         let right = right_neighbour(left, right.map(|route| &route.range))?;
         if left.id == PLACEMENT_RANGE {
-            return Err(AdminError::Refused("range 1 is never merged".into()));
+            return Err(Refused("range 1 is never merged".into()));
         }
         check_same_stores(left, right)?;
         Ok(right.clone())
@@ -343,15 +337,15 @@ async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotPdLeader> {
         let route = reported(leader, left)?;
         let absorbed = leader.routes().get(right.id).is_none();
         if absorbed && route.range.end == right.end {
-            return Ok(RangeOrderStatus::Met(info(route)));
+            return Ok(Met(info(route)));
         }
         let right = right.id;
-        let wanted = ManualOperator::Merge { left, right };
+        let wanted = Merge { left, right };
         Ok(unless_joint(&route.range, wanted))
     };
     match see_to(node, MERGE_TIME_MAX, status).await {
         // Ordered once more, it would merge the range with its next neighbour.
-        Err(NotPdLeader::Leads(why)) => Err(AdminError::Unknown(format!(
+        Err(NotPdLeader::Leads(why)) => Err(Unknown(format!(
             "the placement driver's leader has moved, and the ranges may have been merged: {why}"
         ))
         .into()),
@@ -367,7 +361,7 @@ pub(super) fn reported(leader: &DriverLeaderState, range: RangeId) -> Result<&Ro
         if routes.cover_all_keys() {
             return no_range(range);
         }
-        AdminError::Unavailable(format!(
+        Unavailable(format!(
             "the placement driver's leader has not heard of range {range} yet"
         ))
     })
@@ -381,11 +375,11 @@ pub(super) fn right_neighbour<'a>(
     let id = left.id;
     if left.end.is_empty() {
         let why = format!("range {id} ends where the keyspace ends");
-        return Err(AdminError::Invalid(why));
+        return Err(Invalid(why));
     }
     let unknown = || format!("the right neighbour of range {id} is not known yet");
     next.filter(|next| next.start == left.end)
-        .ok_or_else(|| AdminError::Unavailable(unknown()))
+        .ok_or_else(|| Unavailable(unknown()))
 }
 
 /// A leader that has just taken over does not know all ranges yet.
@@ -393,7 +387,7 @@ fn check_ready(leader: &DriverLeaderState, state: &PlacementState) -> Result<(),
     if leader.is_ready(state) {
         return Ok(());
     }
-    Err(AdminError::Unavailable(
+    Err(Unavailable(
         "the placement driver's leader has not heard of all ranges yet".into(),
     ))
 }
@@ -401,9 +395,9 @@ fn check_ready(leader: &DriverLeaderState, state: &PlacementState) -> Result<(),
 fn unless_joint<T>(range: &RangeDescriptor, wanted: ManualOperator) -> RangeOrderStatus<T> {
     if range.is_joint() {
         let why = format!("a membership change of range {} is half done", range.id);
-        return RangeOrderStatus::Later(AdminError::Refused(why));
+        return Later(Refused(why));
     }
-    RangeOrderStatus::Order(wanted)
+    Order(wanted)
 }
 
 /// Ranges merge where they are.
@@ -417,7 +411,7 @@ pub(super) fn check_same_stores(
     if stores(left) == stores(right) {
         return Ok(());
     }
-    Err(AdminError::Refused(format!(
+    Err(Refused(format!(
         "ranges {} and {} lie on different stores; move replicas until they lie on the same",
         left.id, right.id
     )))
@@ -435,7 +429,7 @@ pub fn known_route(node: &Node, range: RangeId) -> Result<Arc<Route>, AdminError
 
 /// A range that this store has not heard of may be one that was split off a moment ago.
 pub fn no_range(range: RangeId) -> AdminError {
-    AdminError::NotFound(format!(
+    NotFound(format!(
         "there is no range {range}; `rangekv ctl range list` lists them"
     ))
 }
@@ -510,34 +504,31 @@ pub(super) mod tests {
             split(&leader, &state, range.map(RangeId), &key)
         };
         for range in [None, Some(3)] {
-            let Ok(RangeOrderStatus::Order(wanted)) = cut(range, "q") else {
+            let Ok(Order(wanted)) = cut(range, "q") else {
                 panic!("not ordered: {range:?}");
             };
             let key = Bytes::from_static(b"q");
             let range = RangeId(3);
-            assert_eq!(wanted, ManualOperator::Split { range, key });
+            assert_eq!(wanted, Split { range, key });
         }
-        let Ok(RangeOrderStatus::Met(done)) = cut(Some(2), "m") else {
+        let Ok(Met(done)) = cut(Some(2), "m") else {
             panic!("not found");
         };
         assert_eq!((done.left.id, done.right.id), (2, 3));
-        assert!(matches!(cut(Some(2), "q"), Err(AdminError::Invalid(_))));
+        assert!(matches!(cut(Some(2), "q"), Err(Invalid(_))));
         let nothing = (DriverLeaderState::default(), &state);
         let early = split(&nothing.0, nothing.1, None, &Bytes::from_static(b"q"));
-        assert!(matches!(
-            early,
-            Ok(RangeOrderStatus::Later(AdminError::Unavailable(_)))
-        ));
+        assert!(matches!(early, Ok(Later(Unavailable(_)))));
     }
 
     #[test]
     fn a_leader_is_moved_to_a_store_that_has_a_replica() {
         let (leader, state) = cluster();
         let to = |range, store| transfer(&leader, &state, RangeId(range), (StoreId(store), "n"));
-        assert!(matches!(to(2, 1), Ok(RangeOrderStatus::Met(done)) if done.term == 6));
-        assert!(matches!(to(2, 3), Ok(RangeOrderStatus::Order(_))));
-        assert!(matches!(to(2, 4), Err(AdminError::Refused(_))));
-        assert!(matches!(to(9, 1), Err(AdminError::NotFound(_))));
+        assert!(matches!(to(2, 1), Ok(Met(done)) if done.term == 6));
+        assert!(matches!(to(2, 3), Ok(Order(_))));
+        assert!(matches!(to(2, 4), Err(Refused(_))));
+        assert!(matches!(to(9, 1), Err(NotFound(_))));
         // The ranges' leaders are asked themselves then.
         let early = transfer(
             &DriverLeaderState::default(),
@@ -545,7 +536,7 @@ pub(super) mod tests {
             RangeId(2),
             (StoreId(3), "n"),
         );
-        assert!(matches!(early, Err(AdminError::Unavailable(_))));
+        assert!(matches!(early, Err(Unavailable(_))));
     }
 
     #[test]
@@ -553,18 +544,18 @@ pub(super) mod tests {
         let (leader, state) = heard_of(2..=4);
         assert!(leader.is_ready(&state));
         let early = transfer(&leader, &state, RangeId(2), (StoreId(3), "n"));
-        assert!(matches!(early, Err(AdminError::Unavailable(_))));
+        assert!(matches!(early, Err(Unavailable(_))));
         let (leader, _) = cluster();
         let range = |id| &reported(&leader, RangeId(id)).unwrap().range;
         let neighbour = |id| right_neighbour(range(id), None);
-        assert!(matches!(neighbour(2), Err(AdminError::Unavailable(_))));
-        assert!(matches!(neighbour(3), Err(AdminError::Invalid(_))));
+        assert!(matches!(neighbour(2), Err(Unavailable(_))));
+        assert!(matches!(neighbour(3), Err(Invalid(_))));
     }
 
     #[test]
     fn what_is_under_way_is_followed_and_not_begun_again() {
         let (mut leader, state) = cluster();
-        let cut = |key: &'static str| ManualOperator::Split {
+        let cut = |key: &'static str| Split {
             range: RangeId(3),
             key: Bytes::from_static(key.as_bytes()),
         };
@@ -575,14 +566,14 @@ pub(super) mod tests {
         assert!(follow(&leader, id, &cut("q")).unwrap().is_some());
         leader.cancel(0, id).unwrap();
         let stopped = follow(&leader, id, &cut("q"));
-        assert!(matches!(stopped, Err(AdminError::Refused(why)) if why.contains(STOPPED_BY_HAND)));
+        assert!(matches!(stopped, Err(Refused(why)) if why.contains(STOPPED_BY_HAND)));
     }
 
     #[test]
     fn a_merge_goes_on_when_one_of_its_operators_has_failed() {
         let (mut leader, state) = cluster();
         let (left, right) = (RangeId(2), RangeId(3));
-        let merge = ManualOperator::Merge { left, right };
+        let merge = Merge { left, right };
         let id = leader.submit(0, &state, merge.clone()).unwrap();
         assert_eq!(under_way(&leader, &merge), Some(id));
         let later = Heartbeat {
@@ -601,12 +592,9 @@ pub(super) mod tests {
     fn a_merge_that_a_person_stops_is_not_tried_again() {
         let (mut leader, state) = cluster();
         let (left, right) = (RangeId(2), RangeId(3));
-        let merge = ManualOperator::Merge { left, right };
+        let merge = Merge { left, right };
         let id = leader.submit(0, &state, merge.clone()).unwrap();
         leader.cancel(0, id).unwrap();
-        assert!(matches!(
-            follow(&leader, id, &merge),
-            Err(AdminError::Refused(_))
-        ));
+        assert!(matches!(follow(&leader, id, &merge), Err(Refused(_))));
     }
 }

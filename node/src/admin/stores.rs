@@ -1,6 +1,6 @@
 //! Stores by the names that administrators gave them, or by their numbers; emptying them and taking them out.
 
-use super::failure::AdminError;
+use super::failure::AdminError::{self, Invalid, NotFound, Refused, Unavailable};
 use super::forward::{inspect, NotPdLeader};
 use super::overview::of_leader;
 use super::wire::{
@@ -24,19 +24,17 @@ impl ClusterAdmin<'_> {
     /// unless that is empty.
     pub async fn find(self, name: &str, address: &str) -> Result<StoreId, AdminError> {
         if name.is_empty() {
-            return Err(AdminError::Invalid(
-                "which store? Its name is missing".into(),
-            ));
+            return Err(Invalid("which store? Its name is missing".into()));
         }
         let state = read_state(self.node).await?;
         let store = find_store(&state, name)?;
         if StoreState::of(store) == StoreState::Removed {
-            return Err(AdminError::NotFound(format!(
+            return Err(NotFound(format!(
                 "store {name} was removed from the cluster"
             )));
         }
         if !address.is_empty() && address != store.grpc_address {
-            return Err(AdminError::Invalid(format!(
+            return Err(Invalid(format!(
                 "store {} is registered at {}, not at {address}",
                 store.name, store.grpc_address
             )));
@@ -78,9 +76,7 @@ impl ClusterAdmin<'_> {
     /// Has a store emptied into `successor`, which need not have joined yet; says how far that is.
     pub async fn replace(self, store: &str, successor: &str) -> Result<DrainReply, AdminError> {
         if successor.is_empty() {
-            return Err(AdminError::Invalid(
-                "the name of the new store is missing".into(),
-            ));
+            return Err(Invalid("the name of the new store is missing".into()));
         }
         let command = CtlCommand::StoreReplace {
             store: store.into(),
@@ -131,10 +127,8 @@ impl ClusterAdmin<'_> {
 
 /// What people call `store`.
 pub fn store_name(node: &Node, store: StoreId) -> String {
-    let entry = node.book.get(store).map(|entry| entry.name);
-    entry
-        .filter(|name| !name.is_empty())
-        .unwrap_or_else(|| store.to_string())
+    let entry = node.book.get(store).filter(|it| !it.name.is_empty());
+    entry.map_or_else(|| store.to_string(), |it| it.name)
 }
 
 /// What a member is called, to people and in JSON.
@@ -161,7 +155,7 @@ pub fn find_store<'a>(
 ) -> Result<&'a StoreRecord, AdminError> {
     let by_id = || state.stores.iter().find(|s| s.store.to_string() == store);
     store_named(state, store).or_else(by_id).ok_or_else(|| {
-        AdminError::NotFound(format!(
+        NotFound(format!(
             "there is no store {store:?}; `rangekv ctl store list` lists them"
         ))
     })
@@ -210,11 +204,11 @@ async fn take_stop_lease(node: &Node, store: &str) -> Result<CanStopReply, NotPd
         match placement_state(node, grant).await {
             Ok(_) => return Ok(stopping(&record, &[])),
             // Another grant came first, or an older program leads range 1 now. Decide anew.
-            Err(AdminError::Refused(why)) => refusal = why,
+            Err(Refused(why)) => refusal = why,
             Err(failure) => return Err(failure.into()),
         }
     }
-    Err(AdminError::Unavailable(refusal).into())
+    Err(Unavailable(refusal).into())
 }
 
 fn stopping(record: &StoreRecord, obstacles: &[String]) -> CanStopReply {
@@ -236,7 +230,7 @@ async fn remove(node: &Node, store: &str, force: bool) -> Result<StoreInfo, NotP
             }
             let (now_ms, id) = (node.world.now_ms(), StoreId(record.store));
             let is_idle = leader.check_removal(now_ms, id, state);
-            is_idle.map_err(AdminError::Refused)?;
+            is_idle.map_err(Refused)?;
             let check = leader.stop_check(now_ms, id, state);
             Ok((record.clone(), Some((check, removed_count(state)))))
         })
@@ -247,7 +241,7 @@ async fn remove(node: &Node, store: &str, force: bool) -> Result<StoreInfo, NotP
         let obstacles = majority::obstacles(node, check).await;
         let cost = (!obstacles.is_empty()).then(|| removal_cost(&obstacles));
         if let Some(cost) = cost.as_ref().filter(|_| !force) {
-            return Err(AdminError::Refused(format!(
+            return Err(Refused(format!(
                 "{} is not removed: {cost}. Start the stores that are down, or try again in a moment. If a majority is \
                  lost for good, run `rangekv ctl recover` first. --force removes the store anyway",
                 record.name
@@ -263,11 +257,11 @@ async fn remove(node: &Node, store: &str, force: bool) -> Result<StoreInfo, NotP
         match placement_state(node, Kind::SetStoreState(set)).await {
             Ok(_) => return removed_store(node, &record, cost).await,
             // Another removal came first. Decide anew.
-            Err(AdminError::Refused(why)) => refusal = why,
+            Err(Refused(why)) => refusal = why,
             Err(failure) => return Err(failure.into()),
         }
     }
-    Err(AdminError::Unavailable(refusal).into())
+    Err(Unavailable(refusal).into())
 }
 
 /// Says what is lost if a store is removed in spite of `obstacles`.
@@ -316,7 +310,7 @@ async fn set_state(
 
 fn of_status(stores: Vec<StoreInfo>, record: &StoreRecord) -> Result<StoreInfo, AdminError> {
     let info = stores.into_iter().find(|info| info.id == record.store);
-    info.ok_or_else(|| AdminError::NotFound(format!("there is no store {}", record.store)))
+    info.ok_or_else(|| NotFound(format!("there is no store {}", record.store)))
 }
 
 fn progress(

@@ -172,10 +172,8 @@ impl TenantReport {
                 all.tables.entry(id).or_default().add(&it);
             }
             for (name, it) in more.users {
-                all.users
-                    .entry(name)
-                    .and_modify(|sum| sum.add(&it))
-                    .or_insert(it);
+                let user = all.users.entry(name);
+                user.and_modify(|sum| sum.add(&it)).or_insert(it);
             }
         }
         all.name_tables(node).await;

@@ -186,9 +186,8 @@ impl ReplicaComparison {
         let is_voter = |store| has_voter(&self.range, store);
         let voters = stores.filter(|it| is_voter(*it) && !abstains(it)).count();
         let votes = |sum: &SpanChecksum| {
-            sums.iter()
-                .filter(|it| is_voter(it.0) && it.1 == sum)
-                .count()
+            let equal = sums.iter().filter(|it| it.1 == sum);
+            equal.filter(|it| is_voter(it.0)).count()
         };
         let all_agree = sums.windows(2).all(|two| two[0].1 == two[1].1);
         let sum_of = |store| answers.get(&store)?.sum.as_ref();
@@ -204,10 +203,8 @@ impl ReplicaComparison {
         // copies-are-no-witnesses. Copies alone stand for one source, which has left.
         let witnesses = |sum: &SpanChecksum| {
             let is_independent = |store| answers[store].origin == ReplicaDataSource::Independent;
-            let all = sums
-                .iter()
-                .filter(|it| it.1 == sum && is_independent(&it.0));
-            all.count().max(1)
+            let equal = sums.iter().filter(|it| it.1 == sum);
+            equal.filter(|it| is_independent(&it.0)).count().max(1)
         };
         let is_witnessed = |sum: &SpanChecksum| {
             (sums.iter()).all(|it| it.1 == sum || witnesses(it.1) < witnesses(sum))
@@ -252,10 +249,8 @@ pub(super) async fn range(
     let changes = || AdminError::Unavailable("its bounds or its members are changing".into());
     let (_, range) = leader_status(node, id, CALL_TIME_MAX).await?;
     if !range.contains(key) || range.is_joint() {
-        node.cache.apply_routes([Route {
-            range,
-            leader: None,
-        }]);
+        let leader = None;
+        node.cache.apply_routes([Route { range, leader }]);
         return Err(changes());
     }
     let epoch = (range.epoch.conf_version, range.epoch.version);
@@ -281,23 +276,20 @@ pub(super) async fn range(
         if turn.is_none_or(|it| it.id != check.id) {
             return Ok(false);
         }
-        let rate = Some(config.replica_check_rate)
-            .filter(|it| *it > 0)
-            .unwrap_or(SPAN_BYTES_MAX);
+        let rate = Some(config.replica_check_rate).filter(|it| *it > 0);
+        let rate = rate.unwrap_or(SPAN_BYTES_MAX);
         let entry = admin_command::Kind::Checksum(admin_command::Checksum {
             from: unhex(&from).unwrap_or_default().into(),
             bytes_max: rate.min(SPAN_BYTES_MAX),
         });
         let reply = AdminReply::decode(node.client.admin(id, entry, CALL_TIME_MAX).await?);
-        let index = reply
-            .map_err(|error| AdminError::Unavailable(error.to_string()))?
-            .index;
+        let reply = reply.map_err(|error| AdminError::Unavailable(error.to_string()))?;
 
         let stores = comparison.range.replicas.iter().map(|it| it.store);
         let stores = Vec::from_iter(stores.filter(|it| !comparison.silent.contains_key(it)));
         let question = CtlCommand::NodeChecksum {
             range: id.0,
-            index,
+            index: reply.index,
             check_id: check.unique_id(),
         };
         let asked = join_all(stores.iter().map(|store| ask(node, *store, &question))).await;
@@ -319,9 +311,8 @@ pub(super) async fn range(
         // bounded-rate
         if check.id == BACKGROUND {
             let pause = Duration::from_millis((comparison.bytes - before) * 1_000 / rate);
-            node.world
-                .sleep(pause.max(std::mem::take(&mut time_min)))
-                .await;
+            let pause = pause.max(std::mem::take(&mut time_min));
+            node.world.sleep(pause).await;
         }
     }
     Ok(true)

@@ -73,16 +73,13 @@ struct RangeCheckProgress {
 
 impl RangeCheckProgress {
     /// That of `check`, out of the work in the background and the work that somebody waits for.
-    fn of<'a>(
-        both: &'a mut [RangeCheckProgress; 2],
-        check: &ConsistencyCheck,
-    ) -> &'a mut RangeCheckProgress {
+    fn of<'a>(both: &'a mut [Self; 2], check: &ConsistencyCheck) -> &'a mut Self {
         let work = &mut both[usize::from(check.id != BACKGROUND)];
         let of = (check.unique_id(), check.next.clone());
         if work.of != of {
-            *work = RangeCheckProgress {
+            *work = Self {
                 of,
-                ..RangeCheckProgress::default()
+                ..Self::default()
             };
         }
         work
@@ -135,12 +132,9 @@ pub async fn check(
 
 /// Keeps the [`check`] `id` going, and returns how far it is. Begins none: fails if it has ended because nobody asked.
 pub async fn follow(node: &Node, id: u64) -> Result<ConsistencyCheck, AdminError> {
-    let ended = || {
-        AdminError::Refused(
-            "the check has ended, because it was not asked about for half a minute; begin it again"
-                .into(),
-        )
-    };
+    let why =
+        "the check has ended, because it was not asked about for half a minute; begin it again";
+    let ended = || AdminError::Refused(why.into());
     record::update(node, |record| record.ask(id, Err(ended()), node.time_ms())).await?
 }
 
@@ -327,13 +321,8 @@ async fn remove_copy_marks(node: &Node, comparison: &ReplicaComparison) {
         let asked = ask(node, range, 0, store, Kind::RemoveCopyMark(mark));
         let reply = node.world.timeout(CALL_TIME_MAX, asked).await;
         if !matches!(reply, Some(Ok(_))) {
-            let store = store_name(node, store);
-            tracing::info!(
-                range = range.0,
-                store,
-                ?reply,
-                "a replica keeps its copy mark"
-            );
+            let (range, store) = (range.0, store_name(node, store));
+            tracing::info!(range, store, ?reply, "a replica keeps its copy mark");
         }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariant: each change may be made twice, because the reply to a write may be lost.
 
-use crate::admin::failure::AdminError;
+use crate::admin::failure::AdminError::{self, Invalid, Refused, Unavailable};
 use crate::{backups, Node};
 use prost::Message;
 use rangekv_pd::config::Config;
@@ -14,6 +14,7 @@ use rangekv_proto::RangeDescriptor;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
+use ReplicaFaultKind::{Damaged, DamagedStore, Differs, NoMajority};
 
 const NAME: &str = "consistency";
 /// The id of the check in the background.
@@ -103,10 +104,7 @@ impl ReplicaFault {
 
     /// Whether it says that records differ. Snapshots may have spread them to other replicas since.
     pub(super) fn is_difference(&self) -> bool {
-        matches!(
-            self.kind,
-            ReplicaFaultKind::Differs | ReplicaFaultKind::NoMajority
-        )
+        matches!(self.kind, Differs | NoMajority)
     }
 }
 
@@ -169,13 +167,12 @@ pub(super) struct ConsistencyRecord {
 
 /// Adds `new`, or updates the open finding of its replica, or of its damaged store. Returns whether there was none; `None` = there is no room.
 fn add(findings: &mut Vec<ReplicaFault>, new: &ReplicaFault) -> Option<bool> {
-    let place =
-        |it: &ReplicaFault| (it.kind != ReplicaFaultKind::DamagedStore).then(|| it.start.clone());
+    let place = |it: &ReplicaFault| (it.kind != DamagedStore).then(|| it.start.clone());
     let is_same =
         |it: &&mut ReplicaFault| it.is_open() && it.store == new.store && place(it) == place(new);
     if let Some(known) = findings.iter_mut().find(is_same) {
         // suspects-last: damage must not hide a difference.
-        if new.is_difference() || known.kind == ReplicaFaultKind::Damaged {
+        if new.is_difference() || known.kind == Damaged {
             *known = ReplicaFault {
                 found_ms: known.found_ms,
                 ..new.clone()
@@ -214,7 +211,7 @@ impl ConsistencyRecord {
         now_ms: u64,
     ) -> Result<ConsistencyCheck, AdminError> {
         if id == BACKGROUND {
-            return Err(AdminError::Invalid(format!(
+            return Err(Invalid(format!(
                 "the id {id} is that of the background check"
             )));
         }
@@ -222,9 +219,7 @@ impl ConsistencyRecord {
             let new = ConsistencyCheck { id, ..new? };
             if self.checks.len() >= CHECKS_MAX {
                 let oldest = self.checks.iter().position(|it| it.done);
-                let busy = || {
-                    AdminError::Refused(format!("{CHECKS_MAX} checks are under way; wait for them"))
-                };
+                let busy = || Refused(format!("{CHECKS_MAX} checks are under way; wait for them"));
                 self.checks.remove(oldest.ok_or_else(busy)?);
             }
             self.begin(new, now_ms);
@@ -261,9 +256,8 @@ impl ConsistencyRecord {
         if self.check(BACKGROUND).is_none() && uptime.as_millis() >= again_ms.into() {
             let open = || self.findings.iter().filter(|it| it.is_open());
             let start = open().map(|it| it.start.clone()).min();
-            let end = open()
-                .map(|it| it.end.clone())
-                .max_by_key(|it| (it.is_empty(), it.clone()));
+            let ends = open().map(|it| it.end.clone());
+            let end = ends.max_by_key(|it| (it.is_empty(), it.clone()));
             if is_over(self.began_ms, config.replica_check_interval_ms) {
                 self.dropped.take_if(|it| it.found_ms < self.began_ms);
                 self.began_ms = now_ms;
@@ -309,7 +303,7 @@ impl ConsistencyRecord {
         }
         let is_new = add(&mut self.findings, finding);
         if is_new.is_none() && finding.is_difference() {
-            self.dropped.insert(finding.clone()).kind = ReplicaFaultKind::NoMajority;
+            self.dropped.insert(finding.clone()).kind = NoMajority;
         }
         is_new.unwrap_or(true)
     }
@@ -348,9 +342,8 @@ pub(super) async fn update<T>(
     node: &Node,
     change: impl Fn(&mut ConsistencyRecord) -> T,
 ) -> Result<T, AdminError> {
-    let unreadable = |why: String| {
-        AdminError::Refused(format!("the record of replica checks is unreadable: {why}"))
-    };
+    let unreadable =
+        |why: String| Refused(format!("the record of replica checks is unreadable: {why}"));
     for _ in 0..ATTEMPTS_MAX {
         let stored = backups::read(node, NAME).await?.remove(NAME);
         let stored = stored.map(String::decode).transpose();
@@ -367,7 +360,7 @@ pub(super) async fn update<T>(
             return Ok(result);
         }
     }
-    Err(AdminError::Unavailable(
+    Err(Unavailable(
         "the record of replica checks keeps changing".into(),
     ))
 }
@@ -405,13 +398,10 @@ pub(super) mod tests {
     #[test]
     fn a_difference_outlasts_damage_a_full_list_and_the_check_of_half_its_range() {
         let mut record = ConsistencyRecord::default();
-        let differs = finding(ReplicaFaultKind::Differs, 1, "61", "");
+        let differs = finding(Differs, 1, "61", "");
         record.add(BACKGROUND, &differs);
-        record.add(BACKGROUND, &finding(ReplicaFaultKind::Damaged, 1, "61", ""));
-        for (kind, expected) in [
-            (ReplicaFaultKind::DamagedStore, 2),
-            (ReplicaFaultKind::Damaged, FINDINGS_MAX),
-        ] {
+        record.add(BACKGROUND, &finding(Damaged, 1, "61", ""));
+        for (kind, expected) in [(DamagedStore, 2), (Damaged, FINDINGS_MAX)] {
             for n in 0..99 {
                 record.add(BACKGROUND, &finding(kind, 2, &hex(&[n]), ""));
             }
@@ -425,7 +415,7 @@ pub(super) mod tests {
         assert_eq!(record.suspicions(&range("a", "m")), []);
         assert_eq!(
             record.suspicions(&range("m", "")),
-            [finding(ReplicaFaultKind::Differs, 1, "6d", "")]
+            [finding(Differs, 1, "6d", "")]
         );
     }
 
@@ -433,7 +423,7 @@ pub(super) mod tests {
     fn a_dropped_difference_is_a_suspicion_until_a_whole_check_has_dropped_none() {
         let (mut record, config) = (ConsistencyRecord::default(), Config::default());
         for n in 0..=FINDINGS_MAX as u8 {
-            let differs = finding(ReplicaFaultKind::Differs, 1, &hex(&[n]), &hex(&[n + 1]));
+            let differs = finding(Differs, 1, &hex(&[n]), &hex(&[n + 1]));
             record.add(BACKGROUND, &differs);
         }
         for (now_ms, suspicions) in [(DAY_MS, 1), (2 * DAY_MS, 0)] {
@@ -473,7 +463,7 @@ pub(super) mod tests {
     #[test]
     fn an_open_finding_is_checked_again_and_a_closed_one_is_forgotten() {
         let (mut record, config) = (ConsistencyRecord::default(), Config::default());
-        let finding = finding(ReplicaFaultKind::Differs, 1, "6d", "70");
+        let finding = finding(Differs, 1, "6d", "70");
         assert!(record.add(BACKGROUND, &finding) && !record.add(BACKGROUND, &finding));
         assert_eq!(record.next(&config, AGAIN_MS - 1, LONG), None);
         let again = record.next(&config, AGAIN_MS, LONG).expect("it is due");

@@ -7,7 +7,9 @@
 //! other store. So a wrong wall clock changes nothing.
 
 use parking_lot::Mutex;
-use rangekv_model_redis::eviction::EvictionOrder;
+use rangekv_model_redis::eviction::EvictionOrder::{
+    self, Expiry, LeastFrequentlyUsed, LeastRecentlyModified, LeastRecentlyUsed, Random,
+};
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::internal::Accesses;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -69,7 +71,7 @@ impl AccessStatistics {
     /// The table takes the power of two up to `table_bytes`, and between 256 KiB and 256 MiB.
     pub fn new(table_bytes: u64) -> Self {
         let entries = table_bytes.clamp(256 << 10, 256 << 20) / size_of::<AtomicU32>() as u64;
-        AccessStatistics {
+        Self {
             shift: u32::BITS - entries.ilog2(),
             ..Self::default()
         }
@@ -126,14 +128,10 @@ impl AccessStatistics {
         seed: u64,
     ) -> u64 {
         let rank = match order {
-            EvictionOrder::LeastRecentlyUsed | EvictionOrder::LeastRecentlyModified => {
-                self.of(key).map(|it| it.tick)
-            }
-            EvictionOrder::LeastFrequentlyUsed => {
-                self.of(key).map(|it| u64::from(it.count) << 40 | it.tick)
-            }
-            EvictionOrder::Random => None,
-            EvictionOrder::Expiry => return expires_at_ms.unwrap_or(u64::MAX),
+            LeastRecentlyUsed | LeastRecentlyModified => self.of(key).map(|it| it.tick),
+            LeastFrequentlyUsed => self.of(key).map(|it| u64::from(it.count) << 40 | it.tick),
+            Random => None,
+            Expiry => return expires_at_ms.unwrap_or(u64::MAX),
         };
         rank.unwrap_or(0) << 16 | keys::mix(u64::from(hash(key)) ^ seed) >> 48
     }

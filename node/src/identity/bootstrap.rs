@@ -211,10 +211,8 @@ async fn ask_around(
 pub async fn is_founder(world: &dyn World, membership: &Membership, addresses: &[String]) -> bool {
     let mut last_silent = Vec::new();
     loop {
-        let asking = addresses
-            .iter()
-            .map(|it| Peer::at(it).identify(world, None));
-        let answers = join_all(asking).await;
+        let identify = |it: &String| Peer::at(it).identify(world, None);
+        let answers = join_all(addresses.iter().map(identify)).await;
         let is_other = |it: &pb::Identity| it.incarnation != membership.incarnation;
         if answers.iter().take(1).flatten().any(is_other)
             || answers.iter().flatten().any(|it| it.cluster != 0)
@@ -286,20 +284,12 @@ impl ClusterFounder {
             if member.has_joined || me.identity().is_some_and(|mine| mine.store == member.store) {
                 return;
             }
+            let (node, store, address) = (&member.name, member.store, &member.address);
             match self.offer(i, &member, me).await {
-                Ok(()) => tracing::info!(
-                    node = member.name,
-                    store = member.store,
-                    "member has joined"
-                ),
+                Ok(()) => tracing::info!(node, store, "member has joined"),
                 Err(problem) => {
                     if problem != last_problem {
-                        tracing::warn!(
-                            node = member.name,
-                            address = member.address,
-                            problem,
-                            "member has not joined yet"
-                        );
+                        tracing::warn!(node, address, problem, "member has not joined yet");
                         last_problem = problem;
                     }
                     world.sleep(backoff.step(world.random())).await;
@@ -334,16 +324,15 @@ impl ClusterFounder {
         // To a wiped member the offer goes with the number of the directory that it was for,
         // so that it hears what has happened, and refuses.
         let incarnation = if known == 0 { other.incarnation } else { known };
-        let offer = self
-            .plan
-            .initialise(cluster, version, StoreId(member.store), incarnation)
-            .ok_or("the plan has no place for it")?;
+        let store = StoreId(member.store);
+        let offer = self.plan.initialise(cluster, version, store, incarnation);
+        let offer = offer.ok_or("the plan has no place for it")?;
         let answer = peer.initialise(world, offer).await;
         let answer = answer.map_err(|e| e.message().to_string())?;
         if answer.accepted {
             self.note(i, |m| m.has_joined = true)
         } else if known != 0 && known != other.incarnation {
-            Err(wiped(&member.name, StoreId(member.store)))
+            Err(wiped(&member.name, store))
         } else {
             Err(answer.reason)
         }

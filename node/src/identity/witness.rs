@@ -361,10 +361,8 @@ async fn living_twin(
         witness.own_mark().filter(is_rival)?;
         return has_precedence.then(|| membership.addresses().grpc.clone());
     }
-    let (mark, peer) = (
-        witness.mark(store).filter(is_rival)?,
-        membership.book.peer(store)?,
-    );
+    let mark = witness.mark(store).filter(is_rival)?;
+    let peer = membership.book.peer(store)?;
     let asking = peer.clone().identify(world, None);
     let answer = world.timeout(PROBE_TIME_MAX, asking).await?.ok()?;
     (answer.runs.last()?.run == mark.run).then_some(peer.address)

@@ -29,6 +29,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use JobControlRequest::{Offer, Start, Stop, Watch};
+use JobExecutionState::{Absent, Ended, Offered, Running};
 
 /// An execution stops if no owner asks about it for this long.
 /// It also gives a job time to clean up after it has replaced its record.
@@ -130,22 +132,22 @@ pub(super) async fn supervise(node: &Arc<Node>, id: &str) -> Result<(), String> 
 
 async fn run_on(node: &Arc<Node>, store: StoreId, id: &str) -> Result<(), String> {
     let on_store = |why: String| format!("on {}: {why}", store_name(node, store));
-    let mut order = JobControlRequest::Start;
+    let mut order = Start;
     loop {
         let state = ask(node, store, id, order).await;
         match state.map_err(|failure| on_store(failure.to_string()))? {
-            JobExecutionState::Running(progress) => node.jobs.report(id, store, progress),
-            JobExecutionState::Ended(result) => return result.map_err(on_store),
+            Running(progress) => node.jobs.report(id, store, progress),
+            Ended(result) => return result.map_err(on_store),
             // The store has restarted, or the job was cancelled. The records say whether another attempt follows.
-            JobExecutionState::Absent | JobExecutionState::Offered(_) => return Ok(()),
+            Absent | Offered(_) => return Ok(()),
         }
-        order = JobControlRequest::Watch;
+        order = Watch;
     }
 }
 
 /// The store that executes the job already, or else the best one that offers to.
 async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
-    let (mut answers, mut offers) = (ask_all(node, id, JobControlRequest::Offer), Vec::new());
+    let (mut answers, mut offers) = (ask_all(node, id, Offer), Vec::new());
     loop {
         let is_untried = |(_, it): &(_, JobHostOffer)| it.since_failure == Duration::MAX;
         let wait = if offers.iter().any(is_untried) {
@@ -154,10 +156,8 @@ async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
             LEASE
         };
         match node.world.timeout(wait, answers.next()).await.flatten() {
-            Some((store, JobExecutionState::Running(_) | JobExecutionState::Ended(_))) => {
-                return Some(store)
-            }
-            Some((store, JobExecutionState::Offered(mut offer))) => {
+            Some((store, Running(_) | Ended(_))) => return Some(store),
+            Some((store, Offered(mut offer))) => {
                 // A store that has crashed remembers no failure.
                 let owned = node.jobs.owned.lock();
                 if let Some(failed) = owned.get(id).and_then(|it| it.failed_on.get(&store)) {
@@ -165,7 +165,7 @@ async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
                 }
                 offers.push((store, offer));
             }
-            Some((_, JobExecutionState::Absent)) => {}
+            Some((_, Absent)) => {}
             None => return best(&offers),
         }
     }
@@ -187,7 +187,7 @@ pub(crate) fn ask_all<'a>(
     let of_store = |store: StoreId| async move {
         let state = ask(node, store, id, order).await.unwrap_or_else(|error| {
             tracing::debug!(job = id, %store, %error, "a store does not answer about a job");
-            JobExecutionState::Absent
+            Absent
         });
         (store, state)
     };
@@ -221,22 +221,20 @@ pub async fn answer(
         execution.clone()
     });
     match (order, known) {
-        (JobControlRequest::Offer | JobControlRequest::Start, None) => {
-            offer_or_start(node, id, order).await
-        }
-        (JobControlRequest::Watch, None) | (JobControlRequest::Stop, _) => {
+        (Offer | Start, None) => offer_or_start(node, id, order).await,
+        (Watch, None) | (Stop, _) => {
             all.lock().remove(id);
-            Ok(JobExecutionState::Absent)
+            Ok(Absent)
         }
         (_, Some(execution)) => {
-            if order == JobControlRequest::Watch {
+            if order == Watch {
                 if let Some(result) = node.world.timeout(WATCH_TIME, execution.result).await {
                     all.lock().remove(id);
-                    return Ok(JobExecutionState::Ended(result));
+                    return Ok(Ended(result));
                 }
             }
             let progress = execution.progress.lock().clone();
-            Ok(JobExecutionState::Running(progress))
+            Ok(Running(progress))
         }
     }
 }
@@ -247,7 +245,7 @@ async fn offer_or_start(
     order: JobControlRequest,
 ) -> Result<JobExecutionState, AdminError> {
     let Some(storage) = node.jobs.executions.storage.get() else {
-        return Ok(JobExecutionState::Absent);
+        return Ok(Absent);
     };
     // The store reads the records itself, so a late order starts nothing that has ended.
     let mut jobs = specs::all(&DynamoBackend::new(node.clone()))
@@ -256,13 +254,13 @@ async fn offer_or_start(
     let found = jobs.find(|job| job.id == id && job.is_ready);
     let job = match found.map(|job| job.work) {
         Some(JobKind::External(job)) if can_run(node, &job) => job,
-        _ => return Ok(JobExecutionState::Absent),
+        _ => return Ok(Absent),
     };
     let mut all = node.jobs.executions.all.lock();
-    if order == JobControlRequest::Offer {
+    if order == Offer {
         let failure = node.jobs.executions.last_failure.lock();
         let failure = failure.as_ref().filter(|(job, _)| job == id);
-        return Ok(JobExecutionState::Offered(JobHostOffer {
+        return Ok(Offered(JobHostOffer {
             since_failure: failure.map_or(Duration::MAX, |(_, at)| node.world.since(*at)),
             executions: all.len(),
         }));
@@ -284,7 +282,7 @@ async fn offer_or_start(
         result: super::spawn(node, attempt.run(job).map_err(note_failure)).shared(),
         progress,
     });
-    Ok(JobExecutionState::Running(None))
+    Ok(Running(None))
 }
 
 #[cfg(test)]

@@ -128,12 +128,8 @@ struct RangeMetrics {
 }
 
 impl HeartbeatSender {
-    pub(crate) fn new(
-        me: &Identity,
-        reports: Client,
-        trigger: Arc<HeartbeatTrigger>,
-    ) -> HeartbeatSender {
-        HeartbeatSender {
+    pub(crate) fn new(me: &Identity, reports: Client, trigger: Arc<HeartbeatTrigger>) -> Self {
+        Self {
             trigger,
             reports,
             state: Mutex::new(HeartbeatClient::new(me.store_id(), me.incarnation)),

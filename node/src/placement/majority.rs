@@ -78,10 +78,9 @@ async fn prove(
         let leads = status.term == barrier.term && !status.peers.is_empty();
         let range = status.range.as_ref().filter(|_| leads);
         let range = range.ok_or_else(|| unproven("its leader has changed".into()))?;
-        let (has_it, lacks_it): (Vec<_>, Vec<_>) = status
-            .peers
-            .iter()
-            .partition(|it| it.matched >= barrier.index);
+        let peers = status.peers.iter();
+        let (has_it, lacks_it): (Vec<_>, Vec<_>) =
+            peers.partition(|it| it.matched >= barrier.index);
         let acknowledged = has_it.iter().map(|it| StoreId(it.store)).collect();
         if is_enough(&range.into(), &acknowledged) {
             return Ok(());

@@ -103,10 +103,8 @@ pub fn plan(surveys: &[StoreSurvey], lost: &[String]) -> anyhow::Result<Recovery
                 committed: replica.committed_range()?,
                 last: replica.final_range()?,
             };
-            ranges
-                .entry(RangeId(replica.range))
-                .or_default()
-                .push(found);
+            let id = RangeId(replica.range);
+            ranges.entry(id).or_default().push(found);
         }
     }
     let planned = decide_all(&ranges, &newest(surveys));

@@ -46,10 +46,8 @@ impl ReceivedAcks {
             return reply::int(self.replicas as i64);
         }
         let mut reply = ReplyWriter::new(protocol);
-        reply
-            .array(2)
-            .int(self.local as i64)
-            .int(self.replicas as i64);
+        let (local, replicas) = (self.local as i64, self.replicas as i64);
+        reply.array(2).int(local).int(replicas);
         reply.finish()
     }
 

@@ -91,13 +91,12 @@ impl DriverLeaderState {
         state: &PlacementState,
     ) -> bool {
         let mut leases = state.stop_leases.iter().flat_map(|all| &all.leases);
-        leases
-            .find(|it| it.store == store.store)
-            .is_some_and(|lease| {
-                let is_back = is_live && store.starts > lease.starts;
-                let id = StoreId(store.store);
-                !is_back || self.is_indexing(id) || self.voters_behind().contains_key(&id)
-            })
+        let own = leases.find(|it| it.store == store.store);
+        own.is_some_and(|lease| {
+            let is_back = is_live && store.starts > lease.starts;
+            let id = StoreId(store.store);
+            !is_back || self.is_indexing(id) || self.voters_behind().contains_key(&id)
+        })
     }
 
     /// The command that range 1 must accept before `store` is told that it may stop. The error has the

@@ -7,10 +7,8 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 /// The span from `start` up to `end`, exclusive.
 pub fn span(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Span {
-    Span {
-        start: start.into(),
-        end: end.into(),
-    }
+    let (start, end) = (start.into(), end.into());
+    Span { start, end }
 }
 
 /// The keys that both spans have; `None` if there are none.

@@ -11,7 +11,7 @@ use crate::environment::{persist, BackupEnvironment};
 use crate::pb::{Batch, Checksums, Span, Verification};
 use crate::replay::is_data;
 use crate::spans::{span, DisjointSpans};
-use crate::{writes, Error};
+use crate::{writes, Result};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use rangekv_model::eval::View;
@@ -122,7 +122,7 @@ pub async fn compare(
     verification: Verification,
     expected: &Checksums,
     pace: Option<(&dyn BackupEnvironment, u64)>,
-) -> Result<Verification, Error> {
+) -> Result<Verification> {
     let mut sum = ReverseChecksummer {
         checksums: empty(expected.excluded.clone()),
         cleared: DisjointSpans::default(),

@@ -4,7 +4,7 @@
 //! Every call ends within a bounded time. An error is a sentence for people.
 
 use crate::pb::{answer, order, question, Description, Outcome};
-use crate::Error;
+use crate::Result;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use rangekv_proto::StoreId;
@@ -26,11 +26,11 @@ pub trait BackupEnvironment {
 }
 
 /// Calls `attempt` again after errors that pass, so that one lost answer does not end an hour of work. The pauses begin at 40 ms, and grow fourfold.
-pub(crate) async fn persist<T, F: Future<Output = Result<T, Error>>>(
+pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
     world: &dyn BackupEnvironment,
     tries_max: u32,
     attempt: impl Fn() -> F,
-) -> Result<T, Error> {
+) -> Result<T> {
     for tries in 1..tries_max {
         match attempt().await {
             Err(error) if error.is_passing() => world.sleep(10_000 << (2 * tries)).await,

@@ -29,6 +29,9 @@ pub enum Error {
     Refused(String),
 }
 
+/// The result of this crate's functions.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
 impl Error {
     /// Whether another try may succeed.
     pub fn is_passing(&self) -> bool {

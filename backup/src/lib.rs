@@ -30,5 +30,5 @@ pub mod error;
 pub mod spans;
 pub mod writes;
 
-pub use error::{time_text, Error};
+pub use error::{time_text, Error, Result};
 use rangekv_proto::backup as pb;

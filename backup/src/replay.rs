@@ -12,7 +12,7 @@ use crate::closed_scopes;
 use crate::pb::{ArchivePosition, Batch, Scope, Span};
 use crate::spans::{intersection, span, DisjointSpans};
 use crate::writes::{self, Write};
-use crate::Error;
+use crate::Result;
 use bytes::Bytes;
 use futures::stream::{self, LocalBoxStream, StreamExt};
 use rangekv_model_dynamo::keys as items;
@@ -177,7 +177,7 @@ pub struct ArchiveReplay<'a> {
     mapping: &'a KeyMapping,
     /// Whether interleaved records stay. Only a comparison with checksums needs them.
     is_raw: bool,
-    fetched: LocalBoxStream<'a, (u64, Result<FetchedObject, Error>)>,
+    fetched: LocalBoxStream<'a, (u64, Result<FetchedObject>)>,
     /// The archive's random number.
     id: u64,
     from: ArchivePosition,
@@ -197,7 +197,7 @@ impl<'a> ArchiveReplay<'a> {
         point: &RestorePoint,
         mapping: &'a KeyMapping,
         from: ArchivePosition,
-    ) -> Result<ArchiveReplay<'a>, Error> {
+    ) -> Result<ArchiveReplay<'a>> {
         point.check_age()?;
         Ok(ArchiveReplay {
             is_raw: false,
@@ -230,7 +230,7 @@ impl<'a> ArchiveReplay<'a> {
     }
 
     /// The next changes; `None` at the end. After an error the replay must not go on.
-    pub async fn next(&mut self) -> Result<Option<ReplayedChanges>, Error> {
+    pub async fn next(&mut self) -> Result<Option<ReplayedChanges>> {
         let (mut changes, mut bytes) = (None::<ReplayedChanges>, 0);
         while bytes < BYTES_MAX {
             let Some((number, fetched)) = self.fetched.next().await else {

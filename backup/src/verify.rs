@@ -13,7 +13,7 @@ use crate::environment::ProgressCallback;
 use crate::pb::{ArchivePosition, Catalog, Checksums};
 use crate::replay::{ArchiveReplay, KeyMapping, ReplayedChanges};
 use crate::restore::{closed_databases, everything, is_whole};
-use crate::{checksums, time_text, Error};
+use crate::{checksums, time_text, Error, Result};
 use rangekv_model::eval::{continue_if, View};
 use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::item_codec::decode_item;
@@ -52,10 +52,7 @@ pub type SchemaParser<'a> = &'a dyn Fn(&TableRecord) -> Result<TableSchemas, Str
 
 /// Reads all objects that a listed point needs, and checks their checksums, their chain and their batches. Any fault is an error, unless
 /// the cluster has noted it, and has made a new full backup since.
-pub async fn verify(
-    archive: &Archive,
-    progress: ProgressCallback<'_>,
-) -> Result<ArchiveContents, Error> {
+pub async fn verify(archive: &Archive, progress: ProgressCallback<'_>) -> Result<ArchiveContents> {
     beside_retention(archive, &archive.contents().await?, async |contents| {
         archive.point(&contents.listing, None).await?;
         // The checksums of a single backup lie behind its last point.
@@ -77,10 +74,7 @@ pub async fn verify(
 }
 
 /// As [`verify`], for the backup of a table. Returns `false` if it has no restore point, or is being deleted.
-pub async fn verify_table(
-    archive: &Archive,
-    progress: ProgressCallback<'_>,
-) -> Result<bool, Error> {
+pub async fn verify_table(archive: &Archive, progress: ProgressCallback<'_>) -> Result<bool> {
     let Some((oldest, _)) = archive.list(0).await?.pop_first() else {
         return Ok(false);
     };
@@ -100,8 +94,8 @@ pub async fn verify_table(
 async fn beside_retention<T>(
     archive: &Archive,
     contents: &ArchiveContents,
-    check: impl AsyncFn(&ArchiveContents) -> Result<T, Error>,
-) -> Result<T, Error> {
+    check: impl AsyncFn(&ArchiveContents) -> Result<T>,
+) -> Result<T> {
     let mut contents = contents.clone();
     loop {
         let result = match new_fault(&contents) {
@@ -141,7 +135,7 @@ async fn read_through(
     contents: &ArchiveContents,
     full_backups: impl RangeBounds<u64>,
     progress: ProgressCallback<'_>,
-) -> Result<(), Error> {
+) -> Result<()> {
     let (windows, mut runs) = (contents.windows.iter(), BTreeMap::new());
     for window in windows.filter(|it| full_backups.contains(&it.full_backup)) {
         let first = match runs.last_key_value() {
@@ -173,7 +167,7 @@ pub async fn prune(
     archive: &Archive,
     (from_ms, now_ms): (u64, u64),
     progress: ProgressCallback<'_>,
-) -> Result<(usize, u64), Error> {
+) -> Result<(usize, u64)> {
     let contents = archive.contents().await?;
     let (index, listing) = (&contents.newest.object, &contents.listing);
     let dated = contents.windows.iter().filter(|it| it.first_ms <= now_ms);
@@ -220,7 +214,7 @@ pub async fn verify_deep(
     contents: &ArchiveContents,
     (scratch, layout_of): (&dyn StateEngine, SchemaParser<'_>),
     progress: ProgressCallback<'_>,
-) -> Result<DeepVerifySummary, Error> {
+) -> Result<DeepVerifySummary> {
     beside_retention(archive, contents, async |contents| {
         replay_newest(archive, contents, (scratch, layout_of), progress).await
     })
@@ -232,7 +226,7 @@ async fn replay_newest(
     contents: &ArchiveContents,
     (scratch, layout_of): (&dyn StateEngine, SchemaParser<'_>),
     progress: ProgressCallback<'_>,
-) -> Result<DeepVerifySummary, Error> {
+) -> Result<DeepVerifySummary> {
     let point = archive.point(&contents.listing, None).await?;
     point.check_age()?;
     let verified = archive.checksums(&contents.newest.object, &point).await?;
@@ -285,7 +279,7 @@ async fn replay_newest(
     })
 }
 
-fn digest(view: &dyn View, excluded: &[u64]) -> Result<Checksums, Error> {
+fn digest(view: &dyn View, excluded: &[u64]) -> Result<Checksums> {
     let mut sums = checksums::empty(excluded.to_vec());
     checksums::add_span(&mut sums, view, &everything(), u64::MAX).map_err(Error::Refused)?;
     Ok(sums)

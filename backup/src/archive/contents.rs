@@ -8,7 +8,7 @@
 
 use super::{name_of, object_codec, Archive, ObjectSizes, StoredObject, REPLACED};
 use crate::pb::{Object, Verification, Window};
-use crate::{time_text, Error};
+use crate::{time_text, Error, Result};
 use futures::{stream, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -79,7 +79,7 @@ pub(super) fn as_of<'a>(object: &'a Object, window: &Window) -> Option<&'a Windo
 
 impl Archive {
     /// Reads the newest object, and a few for each fault. Fails if none can be read.
-    pub async fn contents(&self) -> Result<ArchiveContents, Error> {
+    pub async fn contents(&self) -> Result<ArchiveContents> {
         let listing = self.list(0).await?;
         let (newest, unreadable) = self.newest_readable(&listing).await?;
         let mut faults = self.faults(&newest.object, &listing).await?;
@@ -112,7 +112,7 @@ impl Archive {
         &self,
         index: &Object,
         listing: &ObjectSizes,
-    ) -> Result<BTreeMap<u64, (u64, String)>, Error> {
+    ) -> Result<BTreeMap<u64, (u64, String)>> {
         let ends = unpruned(index, listing).map(|it| (it.full_backup, it.last_object));
         let mut faults = BTreeMap::new();
         for (first, last) in BTreeMap::from_iter(ends) {
@@ -129,7 +129,7 @@ impl Archive {
         index: &Object,
         listing: &ObjectSizes,
         numbers: std::ops::RangeInclusive<u64>,
-    ) -> Result<Option<(u64, String)>, Error> {
+    ) -> Result<Option<(u64, String)>> {
         for number in numbers.clone() {
             let bytes = listing.get(&number).unwrap_or(&0);
             let key = index.keys.range(..=number).next_back();
@@ -154,7 +154,7 @@ impl Archive {
     }
 
     /// Removes the objects before the full backup that begins at `kept` (sound-full-backup-stays).
-    pub async fn remove_before(&self, listing: &ObjectSizes, kept: u64) -> Result<(), Error> {
+    pub async fn remove_before(&self, listing: &ObjectSizes, kept: u64) -> Result<()> {
         let old = listing.range(..kept).map(|(number, _)| name_of(*number));
         let deletes = stream::iter(old).map(|name| self.target.delete(&name));
         let deleted = deletes.buffered(DELETES_MAX).try_collect().await;

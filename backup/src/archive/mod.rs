@@ -17,7 +17,7 @@ pub(crate) use object_codec::{DAMAGED, ENCRYPTED, NEWER};
 
 use crate::environment::ArchiveStorage;
 use crate::pb::Object;
-use crate::Error;
+use crate::{Error, Result};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use std::cell::RefCell;
@@ -112,7 +112,7 @@ impl Archive {
     }
 
     /// The objects behind number `after`. Other files don't count.
-    pub async fn list(&self, after: u64) -> Result<ObjectSizes, Error> {
+    pub async fn list(&self, after: u64) -> Result<ObjectSizes> {
         // Whoever lists wants to know what the target has now.
         self.last.take();
         let all = self.target.list(&name_of(after)).await;
@@ -122,7 +122,7 @@ impl Archive {
     }
 
     /// Reads an object.
-    pub async fn read(&self, number: u64) -> Result<Rc<StoredObject>, Error> {
+    pub async fn read(&self, number: u64) -> Result<Rc<StoredObject>> {
         match self.try_read(number).await? {
             Ok(stored) => Ok(stored),
             Err(fault) => Err(self.fault(number, fault).await),
@@ -130,7 +130,7 @@ impl Archive {
     }
 
     /// Removes all objects.
-    pub async fn remove(&self) -> Result<(), Error> {
+    pub async fn remove(&self) -> Result<()> {
         let names = self.list(0).await?.into_keys().map(name_of);
         for name in names.chain([MARKER.to_owned()]) {
             self.target.delete(&name).await.map_err(Error::Target)?;
@@ -161,10 +161,7 @@ impl Archive {
     }
 
     /// Begins to fetch an object, for [`open`](Self::open).
-    pub(crate) fn fetch(
-        &self,
-        number: u64,
-    ) -> LocalBoxFuture<'static, Result<FetchedObject, Error>> {
+    pub(crate) fn fetch(&self, number: u64) -> LocalBoxFuture<'static, Result<FetchedObject>> {
         let last = self.last.borrow().clone();
         if let Some(last) = last.filter(|last| last.object.number == number) {
             return Box::pin(async { Ok(FetchedObject::Known(last)) });
@@ -192,10 +189,7 @@ impl Archive {
     }
 
     /// The inner error is the object's fault.
-    pub(crate) async fn try_read(
-        &self,
-        number: u64,
-    ) -> Result<Result<Rc<StoredObject>, String>, Error> {
+    pub(crate) async fn try_read(&self, number: u64) -> Result<Result<Rc<StoredObject>, String>> {
         Ok(self.open(self.fetch(number).await?))
     }
 
@@ -204,7 +198,7 @@ impl Archive {
         &self,
         index: &Object,
         number: u64,
-    ) -> Result<Result<Rc<StoredObject>, String>, Error> {
+    ) -> Result<Result<Rc<StoredObject>, String>> {
         Ok(match self.try_read(number).await? {
             Ok(it) if it.object.archive != index.archive => {
                 Err(format!("{DAMAGED}: it comes from another archive"))
@@ -214,7 +208,7 @@ impl Archive {
     }
 
     /// The time of the newest point whose objects are all there, and which does not need the object `bad`.
-    async fn last_point_without(&self, bad: Option<u64>) -> Result<Option<u64>, Error> {
+    async fn last_point_without(&self, bad: Option<u64>) -> Result<Option<u64>> {
         let mut there = self.list(0).await?;
         there.retain(|number, _| Some(*number) != bad);
         let mut below = u64::MAX;

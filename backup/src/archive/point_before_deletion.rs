@@ -2,12 +2,12 @@
 
 use super::points::FAR_MS;
 use super::Archive;
-use crate::{deletions, time_text, Error};
+use crate::{deletions, time_text, Error, Result};
 use rangekv_store::clocks::OFF_MS;
 
 impl Archive {
     /// Returns the time of the point. From now on that time means this point, even if the clocks have shown it twice.
-    pub async fn choose_before(&mut self, id: u32) -> Result<u64, Error> {
+    pub async fn choose_before(&mut self, id: u32) -> Result<u64> {
         let mut listing = self.list(0).await?;
         let (newest, _) = self.newest_readable(&listing).await?;
         let Some(deletion) = deletions::find(&newest.object.deletions, id) else {

@@ -7,7 +7,7 @@ use super::contents::{as_of, doubt, verifications_of};
 use super::{Archive, ObjectSizes, StoredObject, SEARCH_READS_MAX};
 use crate::pb::{ArchivePosition, Catalog, Checksums, Object, Point, Verification, Window};
 use crate::replay::order;
-use crate::{checksums, time_text, Error};
+use crate::{checksums, time_text, Error, Result};
 use rangekv_proto::ClusterVersion;
 use std::rc::Rc;
 
@@ -38,7 +38,7 @@ pub struct RestorePoint {
 
 impl RestorePoint {
     /// Fails if this program can't read the point's records (old-archives-restore).
-    pub fn check_age(&self) -> Result<(), Error> {
+    pub fn check_age(&self) -> Result<()> {
         let version = ClusterVersion(self.cluster_version);
         let oldest = ClusterVersion::OLDEST_RESTORED;
         if version < oldest {
@@ -57,10 +57,7 @@ type UnreadableObject = Option<(u64, String)>;
 impl Archive {
     /// As [`point`](Self::point), for a restore or an export. Fails unless the point is [listed](super::contents), and the objects give the
     /// last checksums that the cluster has stored before it. That reads them all once. A [forced](Self::forced) point only needs its objects.
-    pub async fn checked_point(
-        &self,
-        at_ms: Option<u64>,
-    ) -> Result<(RestorePoint, ObjectSizes), Error> {
+    pub async fn checked_point(&self, at_ms: Option<u64>) -> Result<(RestorePoint, ObjectSizes)> {
         let listing = self.list(0).await?;
         let (newest, _) = self.newest_readable(&listing).await?;
         let (index, point) = (&newest.object, self.point(&listing, at_ms).await?);
@@ -108,7 +105,7 @@ impl Archive {
         &self,
         index: &Object,
         point: &RestorePoint,
-    ) -> Result<Option<(Verification, Checksums)>, Error> {
+    ) -> Result<Option<(Verification, Checksums)>> {
         let verifications = verifications_of(index, point.start.object);
         let verifications =
             Vec::from_iter(verifications.filter(|it| it.end.map(order) <= Some(order(point.end))));
@@ -122,11 +119,7 @@ impl Archive {
     }
 
     /// The last point that is not after `at_ms`, or the newest one. `listing` has at least the newest object.
-    pub async fn point(
-        &self,
-        listing: &ObjectSizes,
-        at_ms: Option<u64>,
-    ) -> Result<RestorePoint, Error> {
+    pub async fn point(&self, listing: &ObjectSizes, at_ms: Option<u64>) -> Result<RestorePoint> {
         if let Some(chosen) = self.chosen.as_ref().filter(|it| Some(it.time_ms) == at_ms) {
             return Ok(chosen.clone());
         }
@@ -185,7 +178,7 @@ impl Archive {
     pub(super) async fn newest_readable(
         &self,
         listing: &ObjectSizes,
-    ) -> Result<(Rc<StoredObject>, UnreadableObject), Error> {
+    ) -> Result<(Rc<StoredObject>, UnreadableObject)> {
         let (mut newest, mut behind) = (None, None);
         for number in listing.keys().rev().take(SEARCH_READS_MAX) {
             match self.try_read(*number).await? {
@@ -201,11 +194,7 @@ impl Archive {
 
     /// The object with the last point of `window` that is not after `at_ms`, and the unreadable object that may hide a later
     /// such point. No point of the window behind an unreadable object can be restored.
-    async fn search(
-        &self,
-        window: &Window,
-        at_ms: u64,
-    ) -> Result<(Option<u64>, UnreadableObject), Error> {
+    async fn search(&self, window: &Window, at_ms: u64) -> Result<(Option<u64>, UnreadableObject)> {
         let (mut low, mut high) = (window.full_backup, window.last_object + 1);
         let (mut holder, mut unreadable) = (None, None);
         while low < high {
@@ -232,11 +221,7 @@ impl Archive {
     }
 
     /// Adds its catalog to a point of `holder`.
-    pub async fn complete(
-        &self,
-        holder: &StoredObject,
-        point: Point,
-    ) -> Result<RestorePoint, Error> {
+    pub async fn complete(&self, holder: &StoredObject, point: Point) -> Result<RestorePoint> {
         let with_catalog = self.read(point.catalog_object).await?;
         let Some(catalog) = with_catalog.object.catalogs.get(point.catalog as usize) else {
             let fault = "is damaged: it lacks a catalog".into();

@@ -13,7 +13,7 @@ use crate::pb::{
     ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, Span,
     Verification, Window,
 };
-use crate::{writes, Error};
+use crate::{writes, Error, Result};
 use bytes::Bytes;
 use rangekv_store::bugs::{self, Bug};
 use std::rc::Rc;
@@ -52,7 +52,7 @@ impl ArchiveWriter {
         world: Rc<dyn BackupEnvironment>,
         cluster: u64,
         name: String,
-    ) -> Result<(ArchiveWriter, Option<Checkpoint>), Error> {
+    ) -> Result<(ArchiveWriter, Option<Checkpoint>)> {
         let mut open = Object {
             archive: world.random() as u64,
             cluster,
@@ -260,7 +260,7 @@ impl ArchiveWriter {
     }
 
     /// Stores what was appended, as one object. After an error, [`retry`](Self::retry) must succeed before anything else.
-    pub async fn store(&mut self, checkpoint: Option<Checkpoint>) -> Result<(), Error> {
+    pub async fn store(&mut self, checkpoint: Option<Checkpoint>) -> Result<()> {
         assert!(self.sealed.is_none(), "an object overtakes the one before");
         self.end_batch();
         (self.open.checkpoint, self.open.uptime_ms) = (checkpoint, self.uptime_ms());
@@ -273,7 +273,7 @@ impl ArchiveWriter {
     }
 
     /// Stores the object that [`store`](Self::store) could not, if there is one.
-    pub async fn retry(&mut self) -> Result<(), Error> {
+    pub async fn retry(&mut self) -> Result<()> {
         let Some((sealed, index)) = &self.sealed else {
             return Ok(());
         };

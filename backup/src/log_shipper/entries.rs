@@ -17,7 +17,7 @@ use crate::pb::read_entries::LogSpan;
 use crate::pb::{answer, entries, question, Led, LogPosition, ReadEntries};
 use crate::spans::{span, DisjointSpans};
 use crate::writes::Write;
-use crate::Error;
+use crate::{Error, Result};
 use bytes::Bytes;
 use futures::future::join_all;
 use rangekv_proto::{RangeDescriptor, StoreId, INITIAL_INDEX, INITIAL_TERM};
@@ -144,7 +144,7 @@ impl<'a> RangeLogReader<'a> {
         source: &dyn SourceCluster,
         bytes_max: u64,
         sink: &mut ArchiveSink,
-    ) -> Result<bool, Error> {
+    ) -> Result<bool> {
         let questions = self.questions();
         let ask = |(store, log_spans): (&StoreId, &Vec<_>)| {
             let wanted = ReadEntries {
@@ -180,7 +180,7 @@ impl<'a> RangeLogReader<'a> {
         asked: &[LogSpan],
         answer: Result<answer::Kind, String>,
         sink: &mut ArchiveSink,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let (ranges, why) = match answer {
             Ok(answer::Kind::Entries(it)) if it.ranges.len() == asked.len() => {
                 (it.ranges, String::new())

@@ -12,7 +12,7 @@ use crate::archive::{Archive, DAMAGED, REPLACED};
 use crate::environment::{persist, BackupEnvironment, SourceCluster};
 use crate::pb::{answer, question, Checksums, Led, Object, ReadSums, Verification};
 use crate::spans::span;
-use crate::{checksums, time_text, Error};
+use crate::{checksums, time_text, Error, Result};
 use bytes::Bytes;
 use futures::future::{maybe_done, poll_fn, try_join_all, FutureExt, LocalBoxFuture, MaybeDone};
 use rangekv_proto::StoreId;
@@ -41,7 +41,7 @@ const UPTIME_SLACK_MS: u64 = 60_000;
 /// A consistent point with more keys in the locks of committed transactions gets no verification.
 const EXCLUDED_MAX: usize = 100_000;
 
-type Task<T> = MaybeDone<LocalBoxFuture<'static, Result<T, Error>>>;
+type Task<T> = MaybeDone<LocalBoxFuture<'static, Result<T>>>;
 
 /// A bad object, and its fault.
 type ObjectFault = (u64, String);
@@ -88,7 +88,7 @@ struct PruneOutcome {
     faults: BTreeMap<u64, ObjectFault>,
     /// The oldest full backup that is still wanted.
     kept: u64,
-    removed: Result<(), Error>,
+    removed: Result<()>,
     read_back: ArchiveScrubber,
     /// The time for reading back was too short.
     is_unfinished: bool,
@@ -112,7 +112,7 @@ impl ArchiveScrubber {
         world: &dyn BackupEnvironment,
         index: &Object,
         number: u64,
-    ) -> Result<Option<ObjectFault>, Error> {
+    ) -> Result<Option<ObjectFault>> {
         let stored = match persist(world, 4, || archive.try_read_own(index, number)).await? {
             Ok(stored) => stored,
             Err(fault) => return Ok(Some((number, fault))),
@@ -169,7 +169,7 @@ impl LogShipper {
     }
 
     /// Waits for the verification that the last step has begun, and stores it. For a log shipper that ends at its first point.
-    pub async fn await_verification(&mut self) -> Result<(), Error> {
+    pub async fn await_verification(&mut self) -> Result<()> {
         poll_fn(|context| poll(&mut self.maintenance.tasks.borrow_mut().verifying, context)).await;
         let taken = self.take_verification();
         self.maintenance.verify_us = 0;
@@ -227,7 +227,7 @@ impl LogShipper {
         }
     }
 
-    fn take_tidied(&mut self, tidied: PruneOutcome) -> Result<(), Error> {
+    fn take_tidied(&mut self, tidied: PruneOutcome) -> Result<()> {
         self.maintenance.read_back = tidied.read_back;
         if tidied.is_unfinished {
             self.maintenance.tidy_us = 0;
@@ -296,7 +296,7 @@ impl LogShipper {
     }
 
     /// Stores the restore point that was just made, whose consistent point has pinned the leaders' states, and begins its verification.
-    pub(super) async fn begin_verification(&mut self) -> Result<(), Error> {
+    pub(super) async fn begin_verification(&mut self) -> Result<()> {
         let verification = Verification {
             full_backup: self.full_backups.full_backup,
             end: Some(self.sink.writer.position()),
@@ -340,7 +340,7 @@ impl LogShipper {
     }
 
     /// Takes the result of a verification, if one has ended. The error says why it could not be made.
-    fn take_verification(&mut self) -> Option<Result<(), Error>> {
+    fn take_verification(&mut self) -> Option<Result<()>> {
         let result = Pin::new(&mut self.maintenance.tasks.borrow_mut().verifying).take_output()?;
         let (now_us, (least_us, most_us)) = (self.world.now_us(), self.settings.verify_every_us?);
         let objects = self.sink.writer.number() - self.oldest_needed();
@@ -386,7 +386,7 @@ async fn tidy(
     index: Object,
     needed: u64,
     (from_ms, may_be_full): (Option<u64>, bool),
-) -> Result<PruneOutcome, Error> {
+) -> Result<PruneOutcome> {
     let listing = archive.list(0).await?;
     let mut faults = archive.faults(&index, &listing).await?;
     let recent = needed..=index.number - 1;
@@ -460,7 +460,7 @@ async fn sum_store(
     store: u64,
     ranges: &[Led],
     wanted: &ReadSums,
-) -> Result<Vec<u64>, Error> {
+) -> Result<Vec<u64>> {
     let mut sums = checksums::empty(Vec::new()).sums;
     let led = ranges.iter().filter(|led| led.store == store);
     for range in led.map(descriptor) {

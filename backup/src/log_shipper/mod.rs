@@ -30,7 +30,7 @@ use crate::pb::{
     Window,
 };
 use crate::spans::{span, DisjointSpans};
-use crate::Error;
+use crate::{Error, Result};
 use futures::future::{join_all, poll_fn, FutureExt};
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
 use rangekv_store::bugs::{self, Bug};
@@ -193,7 +193,7 @@ fn failure(answer: Result<answer::Kind, String>) -> String {
 }
 
 /// Describes a cluster. Fails if its version is too old for this program.
-pub async fn describe(source: &dyn SourceCluster) -> Result<Description, Error> {
+pub async fn describe(source: &dyn SourceCluster) -> Result<Description> {
     let description = source.describe().await.map_err(Error::Cluster)?;
     let version = ClusterVersion(description.cluster_version);
     let least = ClusterVersion::OLDEST;
@@ -212,7 +212,7 @@ impl LogShipper {
         archive: Rc<Archive>,
         world: Rc<dyn BackupEnvironment>,
         settings: Settings,
-    ) -> Result<LogShipper, Error> {
+    ) -> Result<LogShipper> {
         let (cluster, name) = (describe(&*source).await?.cluster, settings.name.clone());
         let (writer, checkpoint) =
             ArchiveWriter::open(archive.clone(), world.clone(), cluster, name).await?;
@@ -322,7 +322,7 @@ impl LogShipper {
     /// consistent point is taken as soon as it can be a restore point, and that point is stored at once.
     ///
     /// After an error that [passes](Error::is_passing), the next step may follow. After any other, the log shipper must end.
-    pub async fn step(&mut self, hurry: bool) -> Result<bool, Error> {
+    pub async fn step(&mut self, hurry: bool) -> Result<bool> {
         let tasks = self.maintenance.tasks.clone();
         let mut step = pin!(self.read_to_next_point(hurry));
         let both = poll_fn(|context| {
@@ -333,7 +333,7 @@ impl LogShipper {
         both.await
     }
 
-    async fn read_to_next_point(&mut self, hurry: bool) -> Result<bool, Error> {
+    async fn read_to_next_point(&mut self, hurry: bool) -> Result<bool> {
         let stored = self.sink.writer.retry().await;
         self.keep_up(stored.is_err());
         if stored.is_err() {
@@ -374,7 +374,7 @@ impl LogShipper {
     }
 
     /// Reads pages of the gaps, or else of the full backup, until the next consistent point is due.
-    async fn read_pages(&mut self, gaps_only: bool) -> Result<(), Error> {
+    async fn read_pages(&mut self, gaps_only: bool) -> Result<()> {
         // Ranges by their places in the consistent point: those that no replica has served, and the first that may lack pages.
         let (mut failed, mut first) = (BTreeSet::new(), 0);
         loop {
@@ -446,7 +446,7 @@ impl LogShipper {
         None
     }
 
-    async fn take_consistent_point(&mut self, pins: bool) -> Result<ConsistentPoint, Error> {
+    async fn take_consistent_point(&mut self, pins: bool) -> Result<ConsistentPoint> {
         let began_us = self.world.now_us();
         self.maintenance.tasks.borrow_mut().is_paused = true;
         let (source, world) = (&*self.source, &*self.world);
@@ -476,7 +476,7 @@ impl LogShipper {
     }
 
     /// Reads all entries up to `point`, which then becomes the last consistent point.
-    async fn read_entries(&mut self, point: ConsistentPoint) -> Result<(), Error> {
+    async fn read_entries(&mut self, point: ConsistentPoint) -> Result<()> {
         if self.seen.len() > 8 * SEEN_MAX {
             self.gaps
                 .extend(sink::archived().into_iter().chain([sink::in_memory()]));
@@ -508,7 +508,7 @@ impl LogShipper {
     }
 
     /// Makes the last consistent point a restore point, if it is one. Ends and begins full backups.
-    fn end_step(&mut self, pins: bool) -> Result<bool, Error> {
+    fn end_step(&mut self, pins: bool) -> Result<bool> {
         let (is_verifying, time_ms) = (pins || self.is_verifying(), self.sink.writer.uptime_ms());
         let state = &mut self.full_backups;
         state.other_bytes += std::mem::take(&mut self.sink.bytes);
@@ -540,14 +540,14 @@ impl LogShipper {
         self.full_backups.other_bytes = 0;
     }
 
-    async fn store_if_full(&mut self) -> Result<(), Error> {
+    async fn store_if_full(&mut self) -> Result<()> {
         if self.sink.writer.bytes() >= self.settings.object_bytes {
             self.store().await?;
         }
         Ok(())
     }
 
-    async fn store(&mut self) -> Result<(), Error> {
+    async fn store(&mut self) -> Result<()> {
         self.due.store_us = self.world.now_us() + self.settings.store_every_us;
         let seen = |&(range, index, timeline)| checkpoint::Seen {
             range,

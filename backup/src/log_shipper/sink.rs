@@ -11,7 +11,7 @@ use crate::closed_scopes;
 use crate::pb::{Catalog, Span};
 use crate::spans::span;
 use crate::writes::{self, Write};
-use crate::Error;
+use crate::{Error, Result};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::hashed_spans::STREAM_TAG;
@@ -97,7 +97,7 @@ impl ArchiveSink {
     }
 
     /// A span of one range has these records, and no others.
-    pub fn page(&mut self, span: Span, records: Bytes, of_full_backup: u64) -> Result<(), Error> {
+    pub fn page(&mut self, span: Span, records: Bytes, of_full_backup: u64) -> Result<()> {
         if &span.start[..] >= PLACEMENT_END {
             self.writer.page(span, records, of_full_backup);
             return Ok(());
@@ -107,7 +107,7 @@ impl ArchiveSink {
     }
 
     /// Makes `point` a restore point. All up to the consistent point has been written.
-    pub fn point(&mut self, point: &ConsistentPoint, full_backup: u64) -> Result<(), Error> {
+    pub fn point(&mut self, point: &ConsistentPoint, full_backup: u64) -> Result<()> {
         let catalog = self.catalog()?;
         if !bugs::active(Bug::LocksNotSettled) {
             self.write_all(self.committed()?);
@@ -117,7 +117,7 @@ impl ArchiveSink {
         Ok(())
     }
 
-    fn catalog(&self) -> Result<Catalog, Error> {
+    fn catalog(&self) -> Result<Catalog> {
         let metadata = self.memory.get(METADATA).cloned().unwrap_or_default();
         let metadata = MetadataSet::decode(metadata).map_err(|_| damaged("the record of users"))?;
         let mut records = metadata.records;
@@ -145,7 +145,7 @@ impl ArchiveSink {
     }
 
     /// See [`committed`].
-    pub fn committed(&self) -> Result<Vec<Write>, Error> {
+    pub fn committed(&self) -> Result<Vec<Write>> {
         committed(&self.memory)
     }
 }
@@ -153,7 +153,7 @@ impl ArchiveSink {
 /// The new values in the locks of committed transactions. A transaction is committed if its head's record is there, and each
 /// participant that this lists has a lock or a mark at its anchor (committed-means-all, mark-until-resolved). A lock of a group
 /// needs only the participants that it names.
-fn committed(memory: &BTreeMap<Bytes, Bytes>) -> Result<Vec<Write>, Error> {
+fn committed(memory: &BTreeMap<Bytes, Bytes>) -> Result<Vec<Write>> {
     let mut attempts: BTreeMap<Attempt, Vec<LockRecord>> = BTreeMap::new();
     for (key, record) in memory.range(Bytes::from(LOCKS_START)..Bytes::from(USER_START)) {
         let lock = txn_records::parse(key).zip(txn_records::decode(record.clone()).ok());

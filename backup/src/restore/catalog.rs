@@ -9,7 +9,7 @@ use crate::closed_scopes::{databases, scope_of_databases, whole_cluster, STAGING
 use crate::pb::{order, Catalog, Scope};
 use crate::replay::table_span;
 use crate::spans::{span, DisjointSpans};
-use crate::{time_text, Error};
+use crate::{time_text, Error, Result};
 use rangekv_model_dynamo::keys::{self, table_end};
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_model_redis::layout::keys::DatabaseSet;
@@ -22,7 +22,7 @@ pub(super) fn command(kind: Kind) -> order::Kind {
 }
 
 /// All records in the destination's catalog.
-pub async fn tables(site: RestoreTarget<'_>) -> Result<Vec<TableRecord>, Error> {
+pub async fn tables(site: RestoreTarget<'_>) -> Result<Vec<TableRecord>> {
     let read = command(Kind::ReadTables(ReadTables {}));
     Ok(site.order(read).await?.tables)
 }
@@ -57,7 +57,7 @@ pub fn excluded(catalog: &Catalog, scope: &Scope) -> Option<String> {
 }
 
 /// Refuses a point that has only a part of the data of `scope`.
-pub fn check_whole(point: &RestorePoint, scope: &Scope) -> Result<(), Error> {
+pub fn check_whole(point: &RestorePoint, scope: &Scope) -> Result<()> {
     excluded(&point.catalog, scope).map_or(Ok(()), |names| {
         let time = time_text(point.time_ms);
         Err(Error::Refused(format!(
@@ -79,7 +79,7 @@ pub(super) fn make_plan(table: &mut TableRecord) {
 }
 
 /// Waits until clients can use these tables. The leader of range 1 publishes their plans.
-pub(super) async fn published(site: RestoreTarget<'_>, ids: &[u32]) -> Result<(), Error> {
+pub(super) async fn published(site: RestoreTarget<'_>, ids: &[u32]) -> Result<()> {
     let read_catalog = || async {
         let mut tables = tables(site).await?.into_iter();
         let creating = tables.find(|it| it.creating && !it.deleting && ids.contains(&it.id));
@@ -123,7 +123,7 @@ pub(super) async fn restore(
     site: RestoreTarget<'_>,
     loader: &mut BulkLoader<'_>,
     catalog: &Catalog,
-) -> Result<Vec<String>, Error> {
+) -> Result<Vec<String>> {
     let tables = catalog.tables.iter().filter(|table| is_whole(table));
     let tables = Vec::from_iter(tables.map(|table| revived(table, loader.time_ms())));
     let kept: Vec<u32> = tables.iter().flat_map(ids).collect();

@@ -7,14 +7,12 @@ use super::loader::PAUSE_US;
 use crate::closed_scopes::databases;
 use crate::replay::KeyMapping;
 use crate::restore::{self, everything, table, BulkLoader, RestoreTarget};
-use crate::Error;
+use crate::{Error, Result};
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::{Import, Restore, Scope};
 use rangekv_proto::internal::TableRecord;
 use std::collections::BTreeMap;
-
-type Result<T> = std::result::Result<T, Error>;
 
 /// A process that has not written its record for so long has ended, ms.
 pub const SILENT_MS: u64 = 5_000;

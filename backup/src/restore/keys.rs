@@ -12,7 +12,7 @@ use crate::archive::{bytes_of, Archive};
 use crate::pb::{order, restore_keys::Key, RestoreKeys};
 use crate::replay::{ArchiveReplay, KeyMapping};
 use crate::spans::successor;
-use crate::{time_text, verify, Error};
+use crate::{time_text, verify, Error, Result};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, EvalContext, Evaluator, Txn};
 use rangekv_model_redis::command_codec::{encode_command, RespVersion};
@@ -69,7 +69,7 @@ impl KeyRestore<'_> {
         archive: &Archive,
         at_ms: Option<u64>,
         observer: &dyn RestoreObserver,
-    ) -> Result<u64, Error> {
+    ) -> Result<u64> {
         let ((point, listing), (from, to)) =
             (find(self.site, archive, at_ms).await?, self.databases);
         check_database(&self.site.describe().await?, to)?;
@@ -118,7 +118,7 @@ impl KeyRestore<'_> {
     }
 
     /// Restores the keys that were missing in the comparison with the point of `point_ms`, and the different ones if it `overwrites`.
-    pub async fn write(&self, point_ms: u64, overwrites: bool) -> Result<(), Error> {
+    pub async fn write(&self, point_ms: u64, overwrites: bool) -> Result<()> {
         let mut next = Bytes::from_static(&[COMPARED]);
         while let Some(keys) = self.batch(&mut next, |key, digest| {
             let [name, expected] = [&key[1..], digest].map(Bytes::copy_from_slice);

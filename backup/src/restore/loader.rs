@@ -24,7 +24,7 @@ use crate::pb::{
 use crate::replay::{self, table_span, ArchiveReplay, KeyMapping, ReplayedChanges};
 use crate::spans::{span, successor};
 use crate::writes::{self, Write};
-use crate::{log_shipper, Error};
+use crate::{log_shipper, Error, Result};
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
@@ -115,7 +115,7 @@ pub struct RestoreTarget<'a> {
 
 impl RestoreTarget<'_> {
     /// Describes the destination. Fails if its version is too old for this program.
-    pub async fn describe(self) -> Result<Description, Error> {
+    pub async fn describe(self) -> Result<Description> {
         log_shipper::describe(self.destination).await
     }
 
@@ -130,10 +130,10 @@ impl RestoreTarget<'_> {
     }
 
     /// Calls `attempt` again after errors that pass, for a minute.
-    pub async fn persist<T, F: Future<Output = Result<T, Error>>>(
+    pub async fn persist<T, F: Future<Output = Result<T>>>(
         self,
         attempt: impl Fn() -> F,
-    ) -> Result<T, Error> {
+    ) -> Result<T> {
         let until_us = self.world.now_us() + TRY_FOR_US;
         loop {
             match attempt().await {
@@ -148,7 +148,7 @@ impl RestoreTarget<'_> {
     ///
     /// A store that has just started goes by its own clock, which may be hours wrong. So this is the first time on which two stores
     /// agree. If there is none, it is that of the store to which the process talks.
-    pub async fn agreed_time_ms(self) -> Result<u64, Error> {
+    pub async fn agreed_time_ms(self) -> Result<u64> {
         let described = self.persist(|| self.describe()).await?;
         let uptime_ms = || (self.world.now_us() / 1_000) as i64;
         let mut chosen = described.time_ms as i64 - uptime_ms();
@@ -170,7 +170,7 @@ impl RestoreTarget<'_> {
     }
 
     /// Gives an order once.
-    pub(super) async fn order_once(self, order: order::Kind) -> Result<Outcome, Error> {
+    pub(super) async fn order_once(self, order: order::Kind) -> Result<Outcome> {
         let outcome = self.destination.order(order).await;
         match outcome.map_err(Error::Cluster)? {
             outcome if outcome.refusal.is_empty() => Ok(outcome),
@@ -179,28 +179,28 @@ impl RestoreTarget<'_> {
     }
 
     /// Gives an order that may take effect twice.
-    pub async fn order(self, order: order::Kind) -> Result<Outcome, Error> {
+    pub async fn order(self, order: order::Kind) -> Result<Outcome> {
         self.persist(|| self.order_once(order.clone())).await
     }
 
     /// The record of the restore that is called `name`.
-    pub async fn record(self, name: &str) -> Result<Option<Restore>, Error> {
+    pub async fn record(self, name: &str) -> Result<Option<Restore>> {
         Ok(self.records().await?.remove(name))
     }
 
     /// The records of all restores and imports, by name.
-    pub async fn records(self) -> Result<BTreeMap<String, Restore>, Error> {
+    pub async fn records(self) -> Result<BTreeMap<String, Restore>> {
         Ok(self.order(order::Kind::ReadRestores(true)).await?.restores)
     }
 
     /// The catalog of the point that a cluster has loaded. It is empty once its tables and users are added.
-    pub(super) async fn kept_catalog(self) -> Result<Catalog, Error> {
+    pub(super) async fn kept_catalog(self) -> Result<Catalog> {
         let record = self.get(&[(staging_key(0), None)]).await?.pop();
         Catalog::decode(record.and_then(|it| it.1).unwrap_or_default()).map_err(|_| undecodable())
     }
 
     /// Waits until the stores that answer have heard of the end of the record `name`.
-    pub(super) async fn wait_for_stores(self, name: &str) -> Result<(), Error> {
+    pub(super) async fn wait_for_stores(self, name: &str) -> Result<()> {
         let until_us = self.world.now_us() + OPEN_FOR_US;
         let mut stores = self.persist(|| self.describe()).await?.stores;
         loop {
@@ -217,7 +217,7 @@ impl RestoreTarget<'_> {
     }
 
     /// Sends a load to the next of `ranges`.
-    async fn load(self, owner: u64, ranges: &RangeIterator, kind: &Kind) -> Result<Loaded, Error> {
+    async fn load(self, owner: u64, ranges: &RangeIterator, kind: &Kind) -> Result<Loaded> {
         let load = Load {
             owner,
             span: Some(span(ranges.rest.start.clone(), ranges.rest.end.clone())),
@@ -232,7 +232,7 @@ impl RestoreTarget<'_> {
     }
 
     /// Reads the next records of `ranges`, as `kind` says.
-    pub async fn read(self, ranges: &mut RangeIterator, kind: &Kind) -> Result<Vec<Write>, Error> {
+    pub async fn read(self, ranges: &mut RangeIterator, kind: &Kind) -> Result<Vec<Write>> {
         let loaded = self.persist(|| self.load(0, ranges, kind)).await?;
         let mut records = Vec::new();
         let decoded = writes::decode(loaded.records, |write| records.push(write));
@@ -242,7 +242,7 @@ impl RestoreTarget<'_> {
     }
 
     /// As [`read`](Self::read), for all of `span`.
-    pub async fn read_all(self, span: Span, kind: Kind) -> Result<Vec<Write>, Error> {
+    pub async fn read_all(self, span: Span, kind: Kind) -> Result<Vec<Write>> {
         let (mut ranges, mut all) = (each_range(span.start..span.end), Vec::new());
         while !ranges.is_done() {
             all.extend(self.read(&mut ranges, &kind).await?);
@@ -251,7 +251,7 @@ impl RestoreTarget<'_> {
     }
 
     /// Reads the records with the keys of these writes, which are in key order and have no values.
-    pub async fn get(self, keys: &[Write]) -> Result<Vec<Write>, Error> {
+    pub async fn get(self, keys: &[Write]) -> Result<Vec<Write>> {
         stream::iter(chunks(keys))
             .map(|(span, keys)| self.read_all(span, Kind::Get(keys)))
             .buffered(LOADS_MAX)
@@ -260,7 +260,7 @@ impl RestoreTarget<'_> {
     }
 
     /// Some Redis data of `scope`, in words; `None` = it has none.
-    pub async fn some_data(self, scope: &Scope) -> Result<Option<String>, Error> {
+    pub async fn some_data(self, scope: &Scope) -> Result<Option<String>> {
         let first = self.count(scope, false).await?.first;
         let Some((_, db, key)) = keys::decode(&first) else {
             return Ok((!first.is_empty()).then(|| "libraries of functions".to_owned()));
@@ -270,7 +270,7 @@ impl RestoreTarget<'_> {
     }
 
     /// Sends a load to all ranges of `span`.
-    async fn load_all(self, owner: u64, span: Span, kind: Kind) -> Result<(), Error> {
+    async fn load_all(self, owner: u64, span: Span, kind: Kind) -> Result<()> {
         let mut ranges = each_range(span.start..span.end);
         while !ranges.is_done() {
             let loaded = self.load(owner, &ranges, &kind).await?;
@@ -280,7 +280,7 @@ impl RestoreTarget<'_> {
     }
 
     /// Counts the Redis keys of `scope`. Unless `all`, it ends soon after the first one.
-    pub(super) async fn count(self, scope: &Scope, all: bool) -> Result<Loaded, Error> {
+    pub(super) async fn count(self, scope: &Scope, all: bool) -> Result<Loaded> {
         let end = rangekv_model::hashed_spans::TABLE_TAG;
         let mut ranges = each_range(PLACEMENT_END.into()..vec![end].into());
         let (mut sum, kind) = (Loaded::default(), Kind::Count(scope.clone()));
@@ -312,11 +312,7 @@ pub struct BulkLoader<'a> {
 
 impl<'a> BulkLoader<'a> {
     /// Writes `record` under a new owner. Its present owner is the one in the destination, or 0.
-    pub async fn take_over(
-        site: RestoreTarget<'a>,
-        name: &str,
-        record: Restore,
-    ) -> Result<BulkLoader<'a>, Error> {
+    pub async fn take_over(site: RestoreTarget<'a>, name: &str, record: Restore) -> Result<Self> {
         let time_ms = site.agreed_time_ms().await?;
         let mut loader = BulkLoader {
             site,
@@ -351,12 +347,12 @@ impl<'a> BulkLoader<'a> {
     }
 
     /// Writes the record. Fails for good if another process has taken the restore over.
-    pub async fn note(&mut self) -> Result<(), Error> {
+    pub async fn note(&mut self) -> Result<()> {
         self.write_record().await.map(drop)
     }
 
     /// Returns false if the record was not created, because a restore has ended meanwhile (ended-stays-ended).
-    async fn write_record(&mut self) -> Result<bool, Error> {
+    async fn write_record(&mut self) -> Result<bool> {
         (self.noted_us, self.record.noted_ms) = (self.site.world.now_us(), self.time_ms());
         self.record.revision += 1;
         let set = order::Kind::SetRestore(SetRestore {
@@ -385,7 +381,7 @@ impl<'a> BulkLoader<'a> {
     }
 
     /// Ends the restore. Its scope is open afterwards, at all stores that answer.
-    pub async fn open(self) -> Result<(), Error> {
+    pub async fn open(self) -> Result<()> {
         let set = SetRestore {
             name: self.name.clone(),
             expected: self.record.owner,
@@ -396,7 +392,7 @@ impl<'a> BulkLoader<'a> {
     }
 
     /// Waits until each store heeds the closing (closed-while-loading), or is fenced (fenced-gets-no-data).
-    pub async fn confirm(&self) -> Result<(), Error> {
+    pub async fn confirm(&self) -> Result<()> {
         let (site, until_us) = (self.site, self.site.world.now_us() + CONFIRM_FOR_US);
         let confirm = || site.order_once(order::Kind::Confirm(site.world.now_us() > until_us));
         site.persist(confirm).await.map(drop)
@@ -405,8 +401,8 @@ impl<'a> BulkLoader<'a> {
     /// [Confirms](Self::confirm) the closing, and then runs `check_empty`. If either fails, the restore ends.
     pub(super) async fn confirm_empty(
         mut self,
-        check_empty: impl Future<Output = Result<(), Error>>,
-    ) -> Result<Self, Error> {
+        check_empty: impl Future<Output = Result<()>>,
+    ) -> Result<Self> {
         if let Err(error) = self.confirm().and_then(|()| check_empty).await {
             self.open().await?;
             return Err(error);
@@ -421,7 +417,7 @@ impl<'a> BulkLoader<'a> {
         archive: &'r Archive,
         point: &RestorePoint,
         mapping: &'r KeyMapping,
-    ) -> Result<(ArchiveReplay<'r>, Restore), Error> {
+    ) -> Result<(ArchiveReplay<'r>, Restore)> {
         let mut record = self.record.clone();
         let [loaded, end] = [record.loaded, record.end].map(Option::unwrap_or_default);
         let mut expected = vec![
@@ -460,7 +456,7 @@ impl<'a> BulkLoader<'a> {
         (point, listing): (&RestorePoint, &ObjectSizes),
         mapping: &KeyMapping,
         progress: ProgressCallback<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         self.apply_staged().await?;
         let (mut replay, planned) = self.plan(archive, point, mapping).await?;
         // Any other restore that is interrupted must go on to its own point, and not open at the one before.
@@ -514,7 +510,7 @@ impl<'a> BulkLoader<'a> {
     }
 
     /// Applies the staged changes if they are committed (whole-stays-whole). It may be repeated.
-    pub(super) async fn apply_staged(&mut self) -> Result<(), Error> {
+    pub(super) async fn apply_staged(&mut self) -> Result<()> {
         if !self.record.is_staged {
             return Ok(());
         }
@@ -543,7 +539,7 @@ impl<'a> BulkLoader<'a> {
         &mut self,
         scope: &Scope,
         spans: impl IntoIterator<Item = Span>,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let changes = ReplayedChanges {
             cleared: spans.into_iter().collect(),
             ..ReplayedChanges::default()
@@ -552,7 +548,7 @@ impl<'a> BulkLoader<'a> {
     }
 
     /// Clears the records of `scope` in the spans of `changes`, and then writes. After an error it may be called again.
-    pub async fn apply(&mut self, changes: &ReplayedChanges, scope: &Scope) -> Result<(), Error> {
+    pub async fn apply(&mut self, changes: &ReplayedChanges, scope: &Scope) -> Result<()> {
         let mut until_us = None;
         loop {
             let error = match self.try_to_apply(changes, scope).await {
@@ -569,7 +565,7 @@ impl<'a> BulkLoader<'a> {
         }
     }
 
-    async fn try_to_apply(&self, changes: &ReplayedChanges, scope: &Scope) -> Result<(), Error> {
+    async fn try_to_apply(&self, changes: &ReplayedChanges, scope: &Scope) -> Result<()> {
         let load = |(span, kind)| self.site.load_all(self.record.owner, span, kind);
         let spans = changes.cleared.iter();
         let clears = spans.map(|span| (span, Kind::Clear(scope.clone())));

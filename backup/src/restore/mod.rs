@@ -24,7 +24,7 @@ use crate::archive::{Archive, ObjectSizes, StoredObject};
 use crate::closed_scopes::{CLUSTER, STAGING_TABLE};
 use crate::pb::{order, ArchivePosition, Catalog, Description, Point, Restore, Standby};
 use crate::replay::{self, table_span, KeyMapping};
-use crate::{time_text, Error};
+use crate::{time_text, Error, Result};
 use rangekv_model_redis::layout::keys::DATABASES_DEFAULT;
 use std::rc::Rc;
 
@@ -104,7 +104,7 @@ pub async fn find(
     site: RestoreTarget<'_>,
     archive: &Archive,
     at_ms: Option<u64>,
-) -> Result<(RestorePoint, ObjectSizes), Error> {
+) -> Result<(RestorePoint, ObjectSizes)> {
     let (point, listing) = archive.checked_point(at_ms).await?;
     check_version(site, &point).await?;
     Ok((point, listing))
@@ -115,7 +115,7 @@ async fn point_at(
     archive: &Archive,
     end: ArchivePosition,
     time_ms: u64,
-) -> Result<Option<(Rc<StoredObject>, Point)>, Error> {
+) -> Result<Option<(Rc<StoredObject>, Point)>> {
     let holder = archive.read(end.object).await?;
     let mut points = holder.object.points.iter().copied();
     let point = points.find(|it| (it.batches, it.time_ms) == (end.batches, time_ms));
@@ -127,7 +127,7 @@ async fn find_again(
     site: RestoreTarget<'_>,
     archive: &Archive,
     record: &Restore,
-) -> Result<(RestorePoint, ObjectSizes), Error> {
+) -> Result<(RestorePoint, ObjectSizes)> {
     let (listing, end) = (archive.list(0).await?, record.end.unwrap_or_default());
     if listing.contains_key(&end.object) {
         if let Some((holder, point)) = point_at(archive, end, record.point_ms).await? {
@@ -138,7 +138,7 @@ async fn find_again(
 }
 
 /// old-archives-restore
-async fn check_version(site: RestoreTarget<'_>, point: &RestorePoint) -> Result<(), Error> {
+async fn check_version(site: RestoreTarget<'_>, point: &RestorePoint) -> Result<()> {
     let version = site.describe().await?.cluster_version;
     point.check_age()?;
     if version < point.cluster_version {
@@ -156,7 +156,7 @@ pub fn last_database(cluster: &Description) -> u8 {
 }
 
 /// Fails unless the clients of `destination` may select database `to`.
-fn check_database(destination: &Description, to: u8) -> Result<(), Error> {
+fn check_database(destination: &Description, to: u8) -> Result<()> {
     let (last, needed) = (last_database(destination), u32::from(to) + 1);
     if to > last {
         return Err(Error::Refused(format!(
@@ -167,7 +167,7 @@ fn check_database(destination: &Description, to: u8) -> Result<(), Error> {
 }
 
 /// Fails unless the clients of `destination` may select the database that `mapping` writes.
-pub fn check_layout(destination: &Description, mapping: &KeyMapping) -> Result<(), Error> {
+pub fn check_layout(destination: &Description, mapping: &KeyMapping) -> Result<()> {
     match mapping {
         KeyMapping::Database { to, .. } => check_database(destination, *to),
         _ => Ok(()),
@@ -181,7 +181,7 @@ pub async fn restore(
     archive: &Archive,
     (part, at_ms): (RestoreScope, Option<u64>),
     observer: &dyn RestoreObserver,
-) -> Result<RestoreOutcome, Error> {
+) -> Result<RestoreOutcome> {
     check_layout(&site.describe().await?, &part.mapping())?;
     let earlier = site.record(&part.name()).await?;
     let found = match (at_ms, &earlier) {
@@ -241,7 +241,7 @@ async fn finish(
     site: RestoreTarget<'_>,
     mut loader: BulkLoader<'_>,
     part: RestoreScope,
-) -> Result<RestoreOutcome, Error> {
+) -> Result<RestoreOutcome> {
     loader.apply_staged().await?;
     let (scope, mut restored) = (part.mapping().scope(), RestoreOutcome::default());
     restored.time_ms = loader.record.point_ms;
@@ -275,7 +275,7 @@ async fn close<'a>(
     earlier: Option<Restore>,
     point: &RestorePoint,
     standby: Option<Standby>,
-) -> Result<BulkLoader<'a>, Error> {
+) -> Result<BulkLoader<'a>> {
     let name = part.name();
     let is_earlier = |it: &Restore| {
         (it.end.map(replay::order), it.point_ms) < (Some(replay::order(point.end)), point.time_ms)
@@ -325,7 +325,7 @@ async fn close<'a>(
     loader.confirm_empty(check_empty(site, part)).await
 }
 
-async fn check_empty(site: RestoreTarget<'_>, part: RestoreScope) -> Result<(), Error> {
+async fn check_empty(site: RestoreTarget<'_>, part: RestoreScope) -> Result<()> {
     let scope = part.mapping().scope();
     let mut found = site.some_data(&scope).await?;
     if found.is_none() && scope.is_cluster {
@@ -343,7 +343,7 @@ async fn check_empty(site: RestoreTarget<'_>, part: RestoreScope) -> Result<(), 
 }
 
 /// Removes what a restore into the cluster, or into this database, has loaded. Then opens it.
-pub async fn abort(site: RestoreTarget<'_>, database: Option<u8>) -> Result<(), Error> {
+pub async fn abort(site: RestoreTarget<'_>, database: Option<u8>) -> Result<()> {
     site.describe().await?;
     let part = database.map_or(RestoreScope::Cluster { users: false }, |to| {
         RestoreScope::Database { from: to, to }

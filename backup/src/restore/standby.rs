@@ -10,7 +10,7 @@ use crate::archive::{Archive, ObjectSizes};
 use crate::closed_scopes::{whole_cluster, CLUSTER};
 use crate::pb::{Restore, Standby};
 use crate::replay::KeyMapping;
-use crate::{time_text, Error};
+use crate::{time_text, Error, Result};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A standby looks for a new restore point this often, µs.
@@ -32,7 +32,7 @@ pub async fn begin(
     archive: &Archive,
     standby: Standby,
     observer: &dyn RestoreObserver,
-) -> Result<u64, Error> {
+) -> Result<u64> {
     let (point, _) = find(site, archive, None).await?;
     let part = RestoreScope::Cluster {
         users: standby.users,
@@ -71,10 +71,10 @@ pub async fn begin(
 /// node. So a promotion does without the archive only when the job has come back with that same point (failed-job-moves-on).
 pub async fn follow(
     site: RestoreTarget<'_>,
-    open: impl FnOnce(&Standby) -> Result<Archive, Error>,
+    open: impl FnOnce(&Standby) -> Result<Archive>,
     gave_up_at: &AtomicU64,
     observer: &dyn RestoreObserver,
-) -> Result<Option<u64>, Error> {
+) -> Result<Option<u64>> {
     let record = site.record(CLUSTER).await?.unwrap_or_default();
     let Some(standby) = record.standby.clone().filter(|_| record.is_checked) else {
         return Ok(None);
@@ -132,7 +132,7 @@ async fn catch_up(
     loader: &mut BulkLoader<'_>,
     seen: &mut Option<ObjectSizes>,
     observer: &dyn RestoreObserver,
-) -> Result<(), Error> {
+) -> Result<()> {
     let (before, end) = (seen.take(), loader.record.end.unwrap_or_default());
     let mut listing = archive.list(end.object.saturating_sub(1)).await?;
     if before.as_ref() != Some(&listing) {
@@ -175,7 +175,7 @@ async fn advance(
     loader: &mut BulkLoader<'_>,
     (point, listing): (RestorePoint, ObjectSizes),
     observer: &dyn RestoreObserver,
-) -> Result<(), Error> {
+) -> Result<()> {
     let refused = |why: &str| Err(Error::Refused(format!("{} {why}", archive.name())));
     if point.archive != loader.record.archive {
         return refused("holds another archive by now");

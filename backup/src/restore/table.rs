@@ -12,7 +12,7 @@ use crate::archive::{Archive, ObjectSizes};
 use crate::environment::BackupEnvironment;
 use crate::pb::{Catalog, Restore};
 use crate::replay::{table_span, ArchiveReplay, KeyMapping};
-use crate::{time_text, Error};
+use crate::{time_text, Error, Result};
 use rangekv_model_dynamo::restore_record::{copy_of, is_defined_as, is_loading};
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::{Backfill, IndexRecord, TableRecord};
@@ -29,7 +29,7 @@ pub fn source<'a>(
     point: &'a RestorePoint,
     name: &str,
     is_meant: impl Fn(&TableRecord) -> bool,
-) -> Result<&'a TableRecord, Error> {
+) -> Result<&'a TableRecord> {
     let meant = point.catalog.tables.iter().filter(|table| is_meant(table));
     let meant = KeyMapping::Tables(meant.map(|it| (it.id, it.id)).collect());
     catalog::check_whole(point, &meant.scope())?;
@@ -54,7 +54,7 @@ pub async fn restore(
     (name, new_name, uuid): (&str, &str, String),
     at_ms: Option<u64>,
     observer: &dyn RestoreObserver,
-) -> Result<RestoreOutcome, Error> {
+) -> Result<RestoreOutcome> {
     let now_ms = site.describe().await?.time_ms;
     let mut tables = catalog::tables(site).await?.into_iter();
     let existing = tables.find(|table| table.name == new_name);
@@ -98,7 +98,7 @@ pub async fn restore_job(
     archive: &Archive,
     table: &TableRecord,
     observer: &dyn RestoreObserver,
-) -> Result<(), Error> {
+) -> Result<()> {
     let at_ms = table.restore.as_ref().map(|it| it.time_ms);
     let (point, listing) = find(site, archive, at_ms).await?;
     load(site, archive, (&point, &listing), table, observer).await
@@ -128,7 +128,7 @@ async fn load(
     (point, listing): (&RestorePoint, &ObjectSizes),
     table: &TableRecord,
     observer: &dyn RestoreObserver,
-) -> Result<(), Error> {
+) -> Result<()> {
     let wanted = table.restore.clone().unwrap_or_default();
     let source = source(point, &wanted.source_name, |it| it.id == wanted.source_id)?;
     let pair = |index: &IndexRecord| {
@@ -171,7 +171,7 @@ async fn load(
 }
 
 /// Adds a table to the catalog. Returns its record, with its ids.
-pub async fn create(site: RestoreTarget<'_>, table: TableRecord) -> Result<TableRecord, Error> {
+pub async fn create(site: RestoreTarget<'_>, table: TableRecord) -> Result<TableRecord> {
     let record = Some(table);
     let create = command(Kind::CreateTable(CreateTable { record }));
     let mut created = site.order_once(create).await?.tables;
@@ -179,7 +179,7 @@ pub async fn create(site: RestoreTarget<'_>, table: TableRecord) -> Result<Table
 }
 
 /// The record of the table with this id; `None` if it was deleted.
-pub async fn current(site: RestoreTarget<'_>, id: u32) -> Result<Option<TableRecord>, Error> {
+pub async fn current(site: RestoreTarget<'_>, id: u32) -> Result<Option<TableRecord>> {
     let mut tables = catalog::tables(site).await?.into_iter();
     Ok(tables.find(|it| it.id == id && !it.deleting))
 }
@@ -189,7 +189,7 @@ pub async fn amend(
     site: RestoreTarget<'_>,
     id: u32,
     edit: impl Fn(&mut TableRecord),
-) -> Result<bool, Error> {
+) -> Result<bool> {
     let attempt = || async {
         let Some(mut record) = current(site, id).await? else {
             return Ok(false);
@@ -213,7 +213,7 @@ pub async fn open(
     mut loader: BulkLoader<'_>,
     table: &TableRecord,
     complete: impl Fn(&mut TableRecord),
-) -> Result<(), Error> {
+) -> Result<()> {
     if current(site, table.id).await?.is_none() && !loader.record.is_loaded {
         // Loads may have come after the table's records were removed.
         let scope = loader.record.scope.clone().unwrap_or_default();
@@ -241,7 +241,7 @@ pub async fn copy(
     (table, at_ms): (&TableRecord, u64),
     to: Rc<Archive>,
     world: Rc<dyn BackupEnvironment>,
-) -> Result<(), Error> {
+) -> Result<()> {
     let (point, _) = from.checked_point(Some(at_ms)).await?;
     let table = source(&point, &table.name, |it| it.id == table.id)?;
     let (mut writer, _) =

@@ -14,7 +14,7 @@ use rangekv_backup::environment::{ProgressCallback, SourceCluster};
 use rangekv_backup::log_shipper::{self, LogShipper, Settings};
 use rangekv_backup::restore::{self, RestoreOutcome, RestoreScope};
 use rangekv_backup::verify;
-use rangekv_backup::{time_text, Error};
+use rangekv_backup::{time_text, Error, Result};
 use rangekv_proto::backup::{
     answer, order, question, ContinuousBackup, Describe, Description, Window,
 };
@@ -94,10 +94,7 @@ pub fn restore(args: &RestoreArgs) -> ExitCode {
     }
 }
 
-fn run(
-    common: &BackupCommonArgs,
-    command: impl Future<Output = Result<Report, Error>>,
-) -> ExitCode {
+fn run(common: &BackupCommonArgs, command: impl Future<Output = Result<Report>>) -> ExitCode {
     // The connections have a thread of their own, since this one compresses.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -113,17 +110,14 @@ fn run(
     finish(common.json, report.map(Into::into).map_err(Into::into))
 }
 
-pub(crate) fn open(
-    common: &BackupCommonArgs,
-    location: &ArchiveLocation,
-) -> Result<Archive, Error> {
+pub(crate) fn open(common: &BackupCommonArgs, location: &ArchiveLocation) -> Result<Archive> {
     let keys = target::keys(common.backup_key.as_deref()).map_err(Error::Refused)?;
     let (target, json) = (location.open().map_err(Error::Refused)?, common.json);
     let warn = move |warning| ProgressDisplay::new("", json).warn(&warning);
     Ok(Archive::new(Rc::new(target), keys).with_warnings(warn))
 }
 
-pub(crate) fn connect(cluster: &ConnectionArgs) -> Result<RemoteCluster, Error> {
+pub(crate) fn connect(cluster: &ConnectionArgs) -> Result<RemoteCluster> {
     let (login, endpoints) = (cluster.log_in(), cluster.endpoints());
     let login = login.map_err(|error| Error::Refused(with_causes(&error)))?;
     Ok(RemoteCluster::new(login, endpoints, cluster.timeout))
@@ -152,7 +146,7 @@ pub(crate) async fn back_up(
     archive: Rc<Archive>,
     verifies: bool,
     progress: ProgressCallback<'_>,
-) -> Result<LogShipper, Error> {
+) -> Result<LogShipper> {
     let description = log_shipper::describe(&*remote).await?;
     let led_bytes = |answer| match answer {
         Ok(answer::Kind::Description(description)) => description.led_bytes,
@@ -188,7 +182,7 @@ pub(crate) async fn back_up(
 }
 
 /// The record of the continuous backup, which has no store if there is none. With `is_wanted`, it is asked for a new full backup.
-async fn continuous(remote: &RemoteCluster, is_wanted: bool) -> Result<ContinuousBackup, Error> {
+async fn continuous(remote: &RemoteCluster, is_wanted: bool) -> Result<ContinuousBackup> {
     let ask = || async {
         let mut why = String::new();
         for store in log_shipper::describe(remote).await?.stores {
@@ -204,7 +198,7 @@ async fn continuous(remote: &RemoteCluster, is_wanted: bool) -> Result<Continuou
 }
 
 /// Has the continuous backup make a full backup, and waits until that is verified.
-async fn renew(remote: &RemoteCluster, display: &ProgressDisplay) -> Result<Report, Error> {
+async fn renew(remote: &RemoteCluster, display: &ProgressDisplay) -> Result<Report> {
     let mut record = continuous(remote, true).await?;
     let wanted = record.full_backup_wanted;
     let mut stored = (record.last_object, Instant::now());
@@ -239,7 +233,7 @@ async fn create(
     common: &BackupCommonArgs,
     to: Option<&ArchiveLocation>,
     cluster: &ConnectionArgs,
-) -> Result<Report, Error> {
+) -> Result<Report> {
     let (remote, began) = (Rc::new(connect(cluster)?), Instant::now());
     let description = log_shipper::describe(&*remote).await?;
     let display = ProgressDisplay::new("backing up", common.json);
@@ -360,7 +354,7 @@ fn contents_report(from: &ArchiveLocation, contents: &ArchiveContents) -> Report
     (text, json)
 }
 
-async fn list(common: &BackupCommonArgs, from: &ArchiveLocation) -> Result<Report, Error> {
+async fn list(common: &BackupCommonArgs, from: &ArchiveLocation) -> Result<Report> {
     let contents = open(common, from)?.contents().await?;
     let mut deletions = contents.newest.object.deletions.clone();
     let oldest = contents.listing.keys().next();
@@ -378,7 +372,7 @@ async fn prune(
     common: &BackupCommonArgs,
     from: &ArchiveLocation,
     keep: Duration,
-) -> Result<Report, Error> {
+) -> Result<Report> {
     let archive = open(common, from)?;
     let display = ProgressDisplay::new("checking what stays", common.json);
     let now_ms = clock::wall_ms();
@@ -397,7 +391,7 @@ async fn prune(
     Ok((format!("{text}\n{left}"), json))
 }
 
-async fn reset(cluster: &ConnectionArgs) -> Result<Report, Error> {
+async fn reset(cluster: &ConnectionArgs) -> Result<Report> {
     let remote = connect(cluster)?;
     let site = remote.site();
     site.describe().await?;
@@ -411,7 +405,7 @@ async fn reset(cluster: &ConnectionArgs) -> Result<Report, Error> {
 async fn verify_tables(
     common: &BackupCommonArgs,
     from: &ArchiveLocation,
-) -> Result<[Vec<String>; 2], Error> {
+) -> Result<[Vec<String>; 2]> {
     let target = from.open().map_err(Error::Refused)?;
     let (mut sound, mut incomplete) = (Vec::new(), Vec::new());
     for id in target.table_backups().await.map_err(Error::Target)? {
@@ -431,7 +425,7 @@ async fn verify(
     common: &BackupCommonArgs,
     from: &ArchiveLocation,
     scratch: Option<&Path>,
-) -> Result<Report, Error> {
+) -> Result<Report> {
     let archive = open(common, from)?;
     let display = ProgressDisplay::new("reading", common.json);
     let contents = verify::verify(&archive, &|done, total| display.set(done, total)).await?;
@@ -525,7 +519,7 @@ pub(crate) async fn await_point(archive: &Archive, at_ms: u64, display: &Progres
     }
 }
 
-async fn restore_part(args: &RestoreArgs, part: RestoreScope) -> Result<Report, Error> {
+async fn restore_part(args: &RestoreArgs, part: RestoreScope) -> Result<Report> {
     let (remote, began) = (connect(&args.cluster)?, Instant::now());
     let site = remote.site();
     let (mut what, database) = match part {

@@ -7,7 +7,7 @@ use crate::import_export::terminal::with_scratch;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::restore::keys::{KeyRestore, KeyRestoreState};
 use rangekv_backup::restore::RestoreTarget;
-use rangekv_backup::{time_text, Error};
+use rangekv_backup::{time_text, Error, Result};
 use rangekv_transfer::ProgressUnit;
 use serde_json::json;
 use std::cell::RefCell;
@@ -61,7 +61,7 @@ pub fn restore(
     site: RestoreTarget<'_>,
     (archive, at_ms): (&Archive, Option<u64>),
     databases: (u8, u8),
-) -> Result<Report, Error> {
+) -> Result<Report> {
     let (counts, is_json) = (RefCell::new(KeyRestoreCounts::default()), args.common.json);
     let display = ProgressDisplay::counting("restoring", ProgressUnit::Keys, is_json);
     let done = with_scratch(args.scratch.as_deref(), |scratch| {
@@ -108,7 +108,7 @@ pub fn restore(
 }
 
 /// Whether keys are overwritten.
-async fn decide(args: &RestoreArgs, found: KeyRestoreCounts) -> Result<bool, Error> {
+async fn decide(args: &RestoreArgs, found: KeyRestoreCounts) -> Result<bool> {
     let refuse = |why: &str| Err(Error::Refused(format!("{why}. Nothing was changed")));
     let (missing, different) = (found.missing, found.different);
     if missing + different + found.same + found.expired == 0 {

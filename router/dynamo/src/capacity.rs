@@ -95,10 +95,8 @@ pub struct ConsumedUnits {
 impl ConsumedUnits {
     /// Units for items alone.
     pub fn of(table: f64) -> ConsumedUnits {
-        ConsumedUnits {
-            table,
-            ..ConsumedUnits::default()
-        }
+        let indexes = BTreeMap::new();
+        ConsumedUnits { table, indexes }
     }
 
     /// Units for writing an item and its entries. Those for the item count `times` times.
@@ -126,11 +124,7 @@ impl ConsumedUnits {
 /// Units for reading `bytes`.
 pub fn read(bytes: u64, consistent: bool) -> f64 {
     let units = bytes.div_ceil(4096).max(1) as f64;
-    if consistent {
-        units
-    } else {
-        units / 2.0
-    }
+    units * if consistent { 1.0 } else { 0.5 }
 }
 
 /// Units for writing `bytes`.

@@ -61,10 +61,8 @@ pub(super) async fn each<B: Backend>(
     operations: Vec<ItemOperation>,
 ) -> Result<DynamoReply> {
     let read_only = operations.iter().all(|one| one.verb == ItemAction::Get);
-    let items = ItemTransaction {
-        independent: true,
-        ..ItemTransaction::new(operations, None, read_only)
-    };
+    let mut items = ItemTransaction::new(operations, None, read_only);
+    items.independent = true;
     run(backend, items.with_remote_effects(!read_only)).await
 }
 
@@ -112,18 +110,15 @@ impl ItemTransaction {
             DynamoCommand::Claim(operations, token) => (operations, Some(token), false),
             _ => return None,
         };
-        Some(Box::new(ItemTransaction {
-            independent,
-            ..ItemTransaction::new(operations, token, false)
-        }))
+        let mut items = Self::new(operations, token, false);
+        items.independent = independent;
+        Some(Box::new(items))
     }
 
     /// Says whether the first try has remote effects.
-    pub(super) fn with_remote_effects(self, has_remote_effects: bool) -> Self {
-        ItemTransaction {
-            has_remote_effects,
-            ..self
-        }
+    pub(super) fn with_remote_effects(mut self, has_remote_effects: bool) -> Self {
+        self.has_remote_effects = has_remote_effects;
+        self
     }
 
     fn encode(&self, command: DynamoCommand) -> Bytes {
@@ -171,10 +166,8 @@ impl ItemTransaction {
         } else {
             DynamoCommand::All(operations)
         };
-        SubRequest {
-            lock_keys,
-            command: self.encode(command),
-        }
+        let command = self.encode(command);
+        SubRequest { lock_keys, command }
     }
 
     /// Puts the results of the ranges into the order of the request. What is missing counts as fine.

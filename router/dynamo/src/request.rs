@@ -107,11 +107,7 @@ impl<'a> RequestParams<'a> {
     }
 
     /// One of `allowed`; `None` if absent.
-    pub fn optional_choice(
-        &self,
-        name: &str,
-        allowed: &[&'static str],
-    ) -> Result<Option<&'static str>> {
+    pub fn optional_choice<'c>(&self, name: &str, allowed: &[&'c str]) -> Result<Option<&'c str>> {
         let Some(text) = self.text(name)? else {
             return Ok(None);
         };

@@ -23,12 +23,10 @@ pub fn model(record: &TableRecord) -> Result<TableInfo> {
     } else {
         Some(attribute(&record.sort_name, &record.sort_type)?)
     };
+    let partition = attribute(&record.partition_name, &record.partition_type)?;
     Ok(TableInfo {
         id: record.id,
-        schema: KeySchema {
-            partition: attribute(&record.partition_name, &record.partition_type)?,
-            sort,
-        },
+        schema: KeySchema { partition, sort },
     })
 }
 

@@ -16,6 +16,7 @@ use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
 use rangekv_proto::internal::{TableRecord, TableRestore};
 use serde_json::{json, Map, Value as Json};
+use Exception::ContinuousBackupsUnavailable;
 
 /// Most backups of all tables. Their records are in range 1.
 const BACKUPS_MAX: usize = 10_000;
@@ -62,8 +63,7 @@ pub(super) async fn usable<B: Backend>(backend: &B, name: &str) -> Result<TableR
 async fn stored<B: Backend>(backend: &B, name: &str) -> Result<(TableRecord, u64)> {
     let before = usable(backend, name).await?;
     let point_ms = backend.restore_point().await?;
-    let point_ms =
-        point_ms.ok_or_else(|| no_continuous_backup(Exception::ContinuousBackupsUnavailable))?;
+    let point_ms = point_ms.ok_or_else(|| no_continuous_backup(ContinuousBackupsUnavailable))?;
     let after = Some(usable(backend, name).await?).filter(|it| it.id == before.id);
     Ok((after.ok_or_else(|| table_not_found(name))?, point_ms))
 }
@@ -396,9 +396,7 @@ pub async fn restore_backup<B: Backend>(
     let backup = named(backend, &request).await?;
     let record = target(backend, &request, &table_of(&backup)).await?;
     if backend.stored_points().await?.is_none() {
-        return Err(no_continuous_backup(
-            Exception::ContinuousBackupsUnavailable,
-        ));
+        return Err(no_continuous_backup(ContinuousBackupsUnavailable));
     }
     let record = begin(backend, record, &backup.id, backup.created_ms).await?;
     // A backup that is deleted from now on stays until this table is loaded.

@@ -43,12 +43,9 @@ const INVALID_START: &str = "The provided starting key is invalid";
 
 /// `Query`: a page of the items with one partition key.
 pub async fn query<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<String> {
+    use ExpressionKind::{Filter, KeyCondition, Projection};
     let options = PageOptions::read(&request)?;
-    let kinds = [
-        ExpressionKind::KeyCondition,
-        ExpressionKind::Filter,
-        ExpressionKind::Projection,
-    ];
+    let kinds = [KeyCondition, Filter, Projection];
     let mut parsed = expressions::read(&request, &kinds)?;
     options.check_projection(parsed.projection.is_some())?;
     let Some(condition) = &parsed.key_condition else {
@@ -74,9 +71,8 @@ pub async fn query<B: Backend>(backend: &B, request: RequestParams<'_>) -> Resul
         .retain(|name, _| uses(filter, name) || uses(projection, name));
     sent.values.retain(|name, _| uses(filter, name));
     let bounds = after(bounds.keys, start, reverse);
-    options
-        .answer(backend, &source, bounds, reverse, parsed)
-        .await
+    let page = options.answer(backend, &source, bounds, reverse, parsed);
+    page.await
 }
 
 /// Scan, or one segment of it.
@@ -102,9 +98,8 @@ pub async fn scan<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result
         ));
     }
     let bounds = after(bounds, start, false);
-    options
-        .answer(backend, &source, bounds, false, parsed)
-        .await
+    let page = options.answer(backend, &source, bounds, false, parsed);
+    page.await
 }
 
 /// Whether the expression has the placeholder.

@@ -218,10 +218,8 @@ fn global<'a>(record: &'a mut TableRecord, name: &str, verb: &str) -> Result<&'a
         Some(index) if index.deleting => Err(in_use("Index is being deleted", name)),
         Some(index) => Ok(index),
         None => {
-            let why = format!(
-                "Requested resource not found: Index {name} for table {}",
-                record.name
-            );
+            let table = &record.name;
+            let why = format!("Requested resource not found: Index {name} for table {table}");
             Err(DynamoError::new(Exception::ResourceNotFound, why))
         }
     }

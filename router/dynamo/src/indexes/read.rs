@@ -154,9 +154,7 @@ async fn fetch_some<B: Backend>(
             return Ok((found, agreed));
         }
     }
-    let why = format!(
-        "the entries of index {} change faster than their items can be fetched",
-        index.name
-    );
+    let name = &index.name;
+    let why = format!("the entries of index {name} change faster than their items can be fetched");
     Err(DynamoError::new(Exception::Throttling, why))
 }

@@ -15,6 +15,7 @@ use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::value::{DynamoValue, Item};
 use std::collections::BTreeSet;
 use std::ops::Range;
+use PartiqlExpr::{And, Arithmetic, Between, Call, Compare, In, Not, Or};
 
 /// How deep brackets may be nested. It suffices for the longest condition with brackets around each `AND`.
 const NESTING_MAX: usize = OPERATORS_MAX / 2 + 10;
@@ -272,12 +273,9 @@ impl<'a> Parser<'a> {
     fn term(&mut self) -> Result<PartiqlExpr> {
         self.nested(|parser| {
             let any = parser.separated("OR", |parser| {
-                Ok(joined(
-                    parser.separated("AND", Self::negation)?,
-                    PartiqlExpr::And,
-                ))
+                Ok(joined(parser.separated("AND", Self::negation)?, And))
             })?;
-            Ok(joined(any, PartiqlExpr::Or))
+            Ok(joined(any, Or))
         })
     }
 
@@ -289,7 +287,7 @@ impl<'a> Parser<'a> {
         }
         let left = self.arithmetic()?;
         let term = self.predicate(left)?;
-        Ok((0..count).fold(term, |term, _| PartiqlExpr::Not(term.into())))
+        Ok((0..count).fold(term, |term, _| Not(term.into())))
     }
 
     /// The comparison that begins with `left`; `left` itself if none follows.
@@ -306,18 +304,14 @@ impl<'a> Parser<'a> {
             Some("BETWEEN") => {
                 let low = self.arithmetic()?;
                 self.expect("AND", "Expected AND after BETWEEN")?;
-                PartiqlExpr::Between([left, low, self.arithmetic()?].into())
+                Between([left, low, self.arithmetic()?].into())
             }
-            Some("IN") => PartiqlExpr::In(left.into(), self.candidates()?),
+            Some("IN") => In(left.into(), self.candidates()?),
             Some(other) => return to_expressions::unsupported("Condition", other),
             None if not => return Err(malformed("Expected BETWEEN or IN after NOT")),
             None => left,
         };
-        Ok(if not {
-            PartiqlExpr::Not(term.into())
-        } else {
-            term
-        })
+        Ok(if not { Not(term.into()) } else { term })
     }
 
     fn type_test(&mut self, left: PartiqlExpr) -> Result<PartiqlExpr> {
@@ -328,19 +322,15 @@ impl<'a> Parser<'a> {
             } else {
                 "attribute_not_exists"
             };
-            return Ok(PartiqlExpr::Call(function.into(), vec![left]));
+            return Ok(Call(function.into(), vec![left]));
         }
         let Some((_, kind)) = TYPES.iter().find(|(name, _)| self.accept(name)) else {
             let names = TYPES.map(|(name, _)| name).join(", ");
             return Err(malformed(&format!("Expected type name: MISSING, {names}")));
         };
         let kind = PartiqlExpr::Value(DynamoValue::S((*kind).into()));
-        let test = PartiqlExpr::Call("attribute_type".into(), vec![left, kind]);
-        Ok(if not {
-            PartiqlExpr::Not(test.into())
-        } else {
-            test
-        })
+        let test = Call("attribute_type".into(), vec![left, kind]);
+        Ok(if not { Not(test.into()) } else { test })
     }
 
     /// The list after `IN`.
@@ -362,7 +352,7 @@ impl<'a> Parser<'a> {
         // All but the first two are refused later, so their precedence does not matter.
         while let Some(symbol) = self.one_of(&["+", "-", "*", "/", "%", "||"]) {
             self.count_operator()?;
-            left = PartiqlExpr::Arithmetic(symbol, [left, self.operand()?].into());
+            left = Arithmetic(symbol, [left, self.operand()?].into());
         }
         Ok(left)
     }
@@ -375,7 +365,7 @@ impl<'a> Parser<'a> {
         } else if self.is_call() {
             let name = self.name("Expected a function")?.to_ascii_lowercase();
             self.take();
-            Ok(PartiqlExpr::Call(name, self.list(")", Self::term)?))
+            Ok(Call(name, self.list(")", Self::term)?))
         } else if self.peek_name().is_some() {
             self.path().map(PartiqlExpr::Path)
         } else {
@@ -417,10 +407,9 @@ impl<'a> Parser<'a> {
             ));
         }
         if let Some(word) = self.one_of(&["NULL", "TRUE", "FALSE"]) {
-            return Ok(if word == "NULL" {
-                DynamoValue::Null
-            } else {
-                DynamoValue::Bool(word == "TRUE")
+            return Ok(match word {
+                "NULL" => DynamoValue::Null,
+                _ => DynamoValue::Bool(word == "TRUE"),
             });
         }
         let unexpected = self.unexpected();
@@ -512,9 +501,8 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, wanted: &str, otherwise: &str) -> Result<()> {
-        self.accept(wanted)
-            .then_some(())
-            .ok_or_else(|| malformed(otherwise))
+        let found = self.accept(wanted).then_some(());
+        found.ok_or_else(|| malformed(otherwise))
     }
 
     fn close(&mut self, bracket: &str) -> Result<()> {
@@ -609,7 +597,7 @@ impl<'a> Parser<'a> {
 
 /// A comparison. That of a function with `TRUE` or `FALSE` becomes the function itself, or its negation.
 fn compared(symbol: &'static str, left: PartiqlExpr, right: PartiqlExpr) -> PartiqlExpr {
-    let is_test = |term: &PartiqlExpr| matches!(term, PartiqlExpr::Call(name, _) if name != "size");
+    let is_test = |term: &PartiqlExpr| matches!(term, Call(name, _) if name != "size");
     match (symbol, left, right) {
         ("=" | "<>", test, PartiqlExpr::Value(DynamoValue::Bool(wanted)))
         | ("=" | "<>", PartiqlExpr::Value(DynamoValue::Bool(wanted)), test)
@@ -618,10 +606,10 @@ fn compared(symbol: &'static str, left: PartiqlExpr, right: PartiqlExpr) -> Part
             if wanted == (symbol == "=") {
                 test
             } else {
-                PartiqlExpr::Not(test.into())
+                Not(test.into())
             }
         }
-        (_, left, right) => PartiqlExpr::Compare(symbol, [left, right].into()),
+        (_, left, right) => Compare(symbol, [left, right].into()),
     }
 }
 

@@ -12,6 +12,8 @@ use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::schema::KeySchema;
 use rangekv_model_dynamo::value::{DynamoValue, Item};
 use std::cmp::Ordering;
+use BeforeOrAfter::{After, Before};
+use SortKeyBound::{At, First, Last};
 
 /// Most spans of a statement, as in DynamoDB.
 const SPANS_MAX: usize = 50;
@@ -63,15 +65,14 @@ enum BeforeOrAfter {
 
 const EVERYTHING: SortKeySpan = SortKeySpan {
     partition: None,
-    low: SortKeyBound::First,
-    high: SortKeyBound::Last,
+    low: First,
+    high: Last,
 };
 
 /// Whether a `WHERE` lists the values that the partition key, called `name`, may have.
 pub fn is_keyed(clauses: &[WhereClause], name: &str) -> bool {
-    clauses
-        .iter()
-        .any(|clause| names_partitions(&clause.condition, name))
+    let mut conditions = clauses.iter().map(|clause| &clause.condition);
+    conditions.any(|condition| names_partitions(condition, name))
 }
 
 /// The spans of a `WHERE`; `None` if it does not name the partitions. Partitions come in the order of the statement,
@@ -100,17 +101,13 @@ impl SortKeySpan {
         }
         let mut value = |key: &KeyAttributeValue| writer.value(&key.0);
         let bounds = match (&self.low, &self.high) {
-            (SortKeyBound::At(low, _), SortKeyBound::At(high, _)) => {
+            (At(low, _), At(high, _)) => {
                 Some(format!("BETWEEN {} AND {}", value(low), value(high)))
             }
-            (SortKeyBound::At(low, BeforeOrAfter::Before), _) => Some(format!(">= {}", value(low))),
-            (SortKeyBound::At(low, BeforeOrAfter::After), _) => Some(format!("> {}", value(low))),
-            (_, SortKeyBound::At(high, BeforeOrAfter::Before)) => {
-                Some(format!("< {}", value(high)))
-            }
-            (_, SortKeyBound::At(high, BeforeOrAfter::After)) => {
-                Some(format!("<= {}", value(high)))
-            }
+            (At(low, Before), _) => Some(format!(">= {}", value(low))),
+            (At(low, After), _) => Some(format!("> {}", value(low))),
+            (_, At(high, Before)) => Some(format!("< {}", value(high))),
+            (_, At(high, After)) => Some(format!("<= {}", value(high))),
             _ => None,
         };
         if let (Some(sort), Some(bounds)) = (&schema.sort, bounds) {
@@ -122,15 +119,13 @@ impl SortKeySpan {
     /// Whether an item of the span's partition lies in the span.
     pub fn contains(&self, schema: &KeySchema, item: &Item) -> bool {
         let sort = schema.sort.as_ref().and_then(|sort| item.get(&sort.name));
-        sort.is_none_or(|value| {
-            (&self.low..&self.high).contains(&&cut(value, BeforeOrAfter::Before))
-        })
+        sort.is_none_or(|value| (&self.low..&self.high).contains(&&cut(value, Before)))
     }
 
     /// Whether all items of the span have the same key.
     pub fn is_point(&self, schema: &KeySchema) -> bool {
         schema.sort.is_none()
-            || matches!((&self.low, &self.high), (SortKeyBound::At(low, _), SortKeyBound::At(high, _)) if low == high)
+            || matches!((&self.low, &self.high), (At(low, _), At(high, _)) if low == high)
     }
 }
 
@@ -155,11 +150,10 @@ fn spans(condition: &Condition, schema: &KeySchema) -> Result<Vec<SortKeySpan>> 
             Ok(vec![compared(comparator.turned(), b, a)?])
         }
         Condition::Compare(comparator, a, b) => Ok(vec![compared(*comparator, a, b)?]),
-        Condition::In(a, list) => union(
-            list.iter()
-                .map(|b| compared(Comparator::Eq, a, b))
-                .collect::<Result<Vec<_>>>()?,
-        ),
+        Condition::In(a, list) => {
+            let equal = list.iter().map(|b| compared(Comparator::Eq, a, b));
+            union(equal.collect::<Result<Vec<_>>>()?)
+        }
         Condition::Between(a, low, high) => intersection(
             &[compared(Comparator::Ge, a, low)?],
             &[compared(Comparator::Le, a, high)?],
@@ -200,16 +194,13 @@ fn comparison(
         });
     }
     let (low, high) = match comparator {
-        Comparator::Eq => (
-            cut(value, BeforeOrAfter::Before),
-            cut(value, BeforeOrAfter::After),
-        ),
+        Comparator::Eq => (cut(value, Before), cut(value, After)),
         // A key condition takes no empty value.
         _ if value.length() == Some(0) => return Ok(EVERYTHING),
-        Comparator::Lt => (SortKeyBound::First, cut(value, BeforeOrAfter::Before)),
-        Comparator::Le => (SortKeyBound::First, cut(value, BeforeOrAfter::After)),
-        Comparator::Gt => (cut(value, BeforeOrAfter::After), SortKeyBound::Last),
-        Comparator::Ge => (cut(value, BeforeOrAfter::Before), SortKeyBound::Last),
+        Comparator::Lt => (First, cut(value, Before)),
+        Comparator::Le => (First, cut(value, After)),
+        Comparator::Gt => (cut(value, After), Last),
+        Comparator::Ge => (cut(value, Before), Last),
         Comparator::Ne => return Ok(EVERYTHING),
     };
     Ok(SortKeySpan {
@@ -220,7 +211,7 @@ fn comparison(
 }
 
 fn cut(value: &DynamoValue, side: BeforeOrAfter) -> SortKeyBound {
-    SortKeyBound::At(KeyAttributeValue(value.clone()), side)
+    At(KeyAttributeValue(value.clone()), side)
 }
 
 /// The least value that is greater than all values with this prefix, if there is one.

@@ -43,6 +43,7 @@ impl Replica {
             let mut batch = WriteBatch::default();
             batch.delete(meta::copy_mark_key(self.range));
             ctx.engine.write(&batch);
+            ctx.engine.flush_in_background();
         }
     }
 }

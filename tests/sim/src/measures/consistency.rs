@@ -48,6 +48,7 @@ pub fn change_records(seed: u64) -> Result<Time, String> {
 
     // Replicas that came as snapshots are no witnesses before this.
     cluster.check(None, None)?;
+    (0..stores).for_each(|node| cluster.nodes[node].process().node.engine.flush());
 
     let n = 2 * cluster.rng.random_range(0..RECORDS);
     let (record, wrong) = match seed % 3 {

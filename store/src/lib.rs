@@ -18,7 +18,6 @@ pub mod config;
 pub mod consistent_read;
 pub mod engine;
 pub mod event;
-pub mod inspection;
 pub mod journal;
 pub mod log;
 pub mod measure;

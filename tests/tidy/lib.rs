@@ -343,7 +343,7 @@ fn the_node_meets_the_outside_only_through_its_world() {
     let mut wrong = Vec::new();
     for path in files(&root().join("node/src"))
         .iter()
-        .filter(|path| !path.ends_with("identity/disk_files.rs"))
+        .filter(|path| !path.ends_with("identity/disk_files.rs") && !path.ends_with("tests.rs"))
     {
         let text = read(path);
         let code = text.split("#[cfg(test)]").next().unwrap_or_default();

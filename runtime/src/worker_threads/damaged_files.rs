@@ -11,7 +11,7 @@ use rangekv_node::health::checks::{NO_LEADER, NO_MAJORITY, REPLICA_REPLACED, STO
 use rangekv_node::identity::DataDirError;
 use rangekv_proto::StoreId;
 use rangekv_store::engine::rocks::OpenError;
-use rangekv_store::inspection::InspectionError;
+use rangekv_store::worker::inspection::InspectionError;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -17,6 +17,7 @@
 
 mod assignments;
 mod backup;
+pub mod inspection;
 mod lifecycle;
 mod log_truncation;
 mod merge;

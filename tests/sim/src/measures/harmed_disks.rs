@@ -273,7 +273,7 @@ fn records(segment: &[u8]) -> Vec<Range<usize>> {
     records
 }
 
-/// Decides whether a store may start, as `rangekv_store::inspection::inspect` does for real files. Returns its log, or its refusal.
+/// Decides whether a store may start, as `rangekv_store::worker::inspection::inspect` does for real files. Returns its log, or its refusal.
 fn inspect(log: &SimDisk, state: &MemEngine) -> Result<RecoveredLog, String> {
     let found = segmented::read(&mut log.fork()).map_err(|e| e.to_string())?;
     check_start(state, &found).map_err(|e| e.to_string())?;

@@ -11,6 +11,8 @@ const CALLS_MAX: usize = 4096;
 const BYTES_MAX: usize = 4 << 20;
 /// A run stops after so many predictions. A wrong one may have made a loop endless.
 const PREDICTIONS_MAX: usize = 1024;
+/// So many calls of the last run are searched for one of the same fingerprint.
+const LOOKAHEAD: usize = 16;
 
 /// A command of a member.
 pub(super) struct SpeculativeCall {
@@ -53,7 +55,7 @@ pub(super) struct Speculation {
 struct ReplySource<'a> {
     /// The calls of the last run.
     old: Vec<SpeculativeCall>,
-    /// The first of them that this run has not repeated.
+    /// The first of them that was not used yet.
     next_old: usize,
     /// All commands so far are those that were tried, so their replies are real.
     is_real: bool,
@@ -101,7 +103,16 @@ impl ReplySource<'_> {
         if self.predicted > PREDICTIONS_MAX || self.predictor.is_off {
             return None;
         }
-        self.predictor.predict(fingerprints, member, self.known)
+        let ahead = self.old.iter().enumerate().skip(self.next_old);
+        let own = ahead.take(LOOKAHEAD).find_map(|(at, old)| match &old.real {
+            Vote::Yes(reply) if old.fingerprints == Some(fingerprints) => Some((at, reply.clone())),
+            _ => None,
+        });
+        let Some((at, reply)) = own else {
+            return self.predictor.predict(fingerprints, member, self.known);
+        };
+        self.next_old = at + 1;
+        Some(reply)
     }
 }
 

@@ -25,7 +25,7 @@ REPOSITORY = pathlib.Path(__file__).resolve().parents[1]
 EDITS = [
     ("store", "pub fn add(&mut self, entry", "store/src/backlog.rs", "backlog::"),
     ("model-redis", "pub fn matches(pattern", "model/redis/src/glob.rs", "glob::"),
-    ("router", "pub fn backoff_ms(", "router/src/retry.rs", "retry::"),
+    ("router", "fn backoff_ms(", "router/src/retry.rs", "retry::"),
     ("node", "pub fn bytes(", "node/src/units.rs", "units::"),
 ]
 CLUSTER_TEST = "a_terminated_node_hands_over_and_exits"

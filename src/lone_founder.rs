@@ -44,19 +44,17 @@ pub fn watch(
 ) -> anyhow::Result<impl Future<Output = anyhow::Result<()>>> {
     let membership = membership.clone();
     let files = membership.with_data(|it| it.files.clone());
-    let read = |files: &dyn DataDirFiles| {
-        atomic_file::read_expendable::<FoundingRecord>(files, KIND, FORMAT)
-    };
-    if let Some(earlier) = read(&*files)?.and_then(|it| it.yielded_to) {
+    let read = atomic_file::read_expendable::<FoundingRecord>;
+    if let Some(earlier) = read(&*files, KIND, FORMAT)?.and_then(|it| it.yielded_to) {
         return Err(second_cluster(&*files, earlier));
     }
     // The wall clock of a machine that has started without its network may yet jump.
     let founded_now = membership.identity().is_none().then(Instant::now);
     Ok(async move {
         let call = membership.foreign_call().await;
-        let record = tokio::task::block_in_place(|| read(&*files))?;
+        let record = tokio::task::block_in_place(|| read(&*files, KIND, FORMAT))?;
         let is_alone = membership.book.all().len() <= 1;
-        let address = &membership.addresses().grpc;
+        let address = &membership.addresses.grpc;
         let is_new = |record: &FoundingRecord| match founded_now {
             Some(founded) => founded.elapsed() < PROBATION,
             None => record.is_on_probation(address, wall_ms()),
@@ -87,7 +85,7 @@ pub async fn obtain(
 ) -> anyhow::Result<()> {
     let mode = &options.first_start;
     if !matches!(mode, FirstStartMode::Wait | FirstStartMode::Join(_)) {
-        let address = membership.addresses().grpc.clone();
+        let address = membership.addresses.grpc.clone();
         if !is_loopback(&address) {
             wait_for_network(&address).await;
         }

@@ -100,8 +100,13 @@ pub async fn run(
     let remote = has_remote_members(&options, &data, &book);
     let mut ports = OpenPorts::open(&options, access.tls.clone(), remote).await?;
     security::warn_if_open(&options, &ports)?;
+    let default_name = match options.first_start {
+        FirstStartMode::Single => SINGLE_NAME.to_string(),
+        _ => ports.addresses.grpc.clone(),
+    };
+    let (name, addresses) = (options.name.clone(), ports.addresses.clone());
     let here = LocalStoreHandle {
-        membership: membership(data, &options, &ports, Arc::new(book)),
+        membership: Membership::new(data, name, default_name, options.role, addresses, book),
         process: process.clone(),
         access,
         running,
@@ -110,7 +115,7 @@ pub async fn run(
     background.spawn(lone_founder::watch(membership)?);
     membership.witness.open(membership, process.random())?;
     let (health, serving) =
-        port::serve(ports.grpc, here.clone(), &membership.addresses().http).await?;
+        port::serve(ports.grpc, here.clone(), &membership.addresses.http).await?;
     background.spawn(serving);
     let site = StatusServerState::new(&here, started);
     if let Some(listener) = ports.http.take() {
@@ -197,7 +202,7 @@ fn start_background_work(
 fn open_directory(
     options: &mut NodeOptions,
     running: &Arc<OnceLock<Arc<RunningNode>>>,
-) -> anyhow::Result<(DataDir, AddressBook)> {
+) -> anyhow::Result<(DataDir, Arc<AddressBook>)> {
     let (mut data, running) = (open_data_dir(options)?, Arc::downgrade(running));
     let is_stuck = move || Some(running.upgrade()?.get()?.machine.is_stuck());
     data.files = Arc::new(FilesWithTimeout::new(data.files, Box::new(is_stuck)));
@@ -207,21 +212,7 @@ fn open_directory(
     data.check_role(options.role)?;
     let me = data.identity().map(|identity| StoreId(identity.store));
     let book = AddressBook::open(data.files.clone())?.count_start(me)?;
-    Ok((data, book.name_ids()))
-}
-
-fn membership(
-    data: DataDir,
-    options: &NodeOptions,
-    ports: &OpenPorts,
-    book: Arc<AddressBook>,
-) -> Arc<Membership> {
-    let default_name = match options.first_start {
-        FirstStartMode::Single => SINGLE_NAME.to_string(),
-        _ => ports.addresses.grpc.clone(),
-    };
-    let (name, addresses) = (options.name.clone(), ports.addresses.clone());
-    Membership::new(data, name, default_name, options.role, addresses, book)
+    Ok((data, Arc::new(book.name_ids())))
 }
 
 /// Waits for a matching request to stop. A process that nobody can ask to stop runs for ever.
@@ -311,7 +302,7 @@ async fn end(node: &Arc<RunningNode>, worker: JoinHandle<Worker>) -> anyhow::Res
 fn announce(node: &RunningNode, access: &AccessControl, kv: Option<&str>) {
     let scheme = access.scheme();
     let tls = access.tls.as_ref().map_or("", |_| " (TLS)");
-    let addresses = node.membership.addresses();
+    let addresses = &node.membership.addresses;
     let (grpc, redis) = (&addresses.grpc, &addresses.redis);
     let (dynamo, http) = (&addresses.dynamo, &addresses.http);
     tracing::info!(

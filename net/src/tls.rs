@@ -124,7 +124,7 @@ impl Certificates {
                 .build()?;
         let of_stores = Arc::new(StoreCertVerifier {
             roots,
-            provider: provider.clone(),
+            algorithms: provider.signature_verification_algorithms,
         });
         let client = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()?
@@ -211,7 +211,7 @@ fn chain_of(pem: &[u8]) -> anyhow::Result<Vec<CertificateDer<'static>>> {
 #[derive(Debug)]
 struct StoreCertVerifier {
     roots: Arc<RootCertStore>,
-    provider: Arc<CryptoProvider>,
+    algorithms: crypto::WebPkiSupportedAlgorithms,
 }
 
 impl StoreCertVerifier {
@@ -222,7 +222,7 @@ impl StoreCertVerifier {
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
+        let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, between, now, algorithms)?;
         let other = Principal::of(certificate);
         if other.role != Role::Store {
@@ -252,8 +252,7 @@ impl ServerCertVerifier for StoreCertVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        crypto::verify_tls12_signature(message, certificate, signature, algorithms)
+        crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -262,13 +261,10 @@ impl ServerCertVerifier for StoreCertVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        crypto::verify_tls13_signature(message, certificate, signature, algorithms)
+        crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }

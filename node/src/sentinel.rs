@@ -103,7 +103,7 @@ pub fn cluster_view(node: &Node) -> ClusterView {
     let book = node.book.all().into_iter();
     let stores = book.filter_map(|(id, entry)| {
         let redis = if id == me {
-            &node.membership.addresses().redis
+            &node.membership.addresses.redis
         } else {
             &entry.redis
         };

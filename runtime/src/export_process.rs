@@ -8,6 +8,7 @@ use crate::running_node::RunningNode;
 use crate::worker_threads::disk_space::free_bytes;
 use parking_lot::Mutex;
 use rangekv_node::admin::wire::JobProgress;
+use rangekv_store::unless_absent;
 use serde_json::Value as Json;
 use std::fs::{self, File};
 use std::io;
@@ -42,11 +43,8 @@ impl Drop for ExportProcess {
 }
 
 fn remove(directory: &Path) {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(%error, directory = %directory.display(), "the files of an export stay");
-        }
-        _ => {}
+    if let Err(error) = unless_absent(fs::remove_dir_all(directory)) {
+        tracing::warn!(%error, directory = %directory.display(), "the files of an export stay");
     }
 }
 
@@ -95,7 +93,7 @@ impl ExportRunner {
         // It is this program, even if an upgrade has replaced the file.
         let mut command = Command::new("/proc/self/exe");
         command.args(["export", "--json", "--of-node", &node.identity.name]);
-        command.args(["--endpoints", &node.membership.addresses().grpc]);
+        command.args(["--endpoints", &node.membership.addresses.grpc]);
         command
             .arg("--scratch")
             .arg(&*directory)

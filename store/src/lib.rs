@@ -42,6 +42,7 @@ pub mod worker;
 pub mod write_observer;
 
 use std::collections::VecDeque;
+use std::io;
 
 /// Ends the process. A storage fault concerns this store alone, and another replica takes over.
 pub fn fatal(doing: &str, error: &dyn std::fmt::Display) -> ! {
@@ -49,6 +50,14 @@ pub fn fatal(doing: &str, error: &dyn std::fmt::Display) -> ! {
     eprintln!("fatal: {doing}: {error}");
     rangekv_model::quarantine::absolve();
     std::process::abort();
+}
+
+/// The `result` of a call on a file; `None` if there is no such file.
+pub fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Removes the first item if it is due. Rust has this from 1.93 on, as `VecDeque::pop_front_if`.

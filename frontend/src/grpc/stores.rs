@@ -220,7 +220,7 @@ impl Internal for InterStoreService {
             refusal = witness::judge(&*self.here.process, membership, claimed).await;
         }
         let mut identity = match self.here.running.get() {
-            Some(running) => rejoin::answer(membership, &running.book, claimed.as_ref()),
+            Some(_) => rejoin::answer(membership, claimed.as_ref()),
             None => membership.describe(),
         };
         identity.refusal = refusal.unwrap_or_default();

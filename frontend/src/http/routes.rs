@@ -402,7 +402,7 @@ async fn count(State(site): SiteState, request: Request, next: Next) -> Response
     let response = if is_grpc(request.headers()) {
         not_grpc(&site)
     } else {
-        let own = site.here.membership.addresses();
+        let own = &site.here.membership.addresses;
         match cross_origin::check(request.method(), request.uri(), request.headers(), own) {
             Ok(()) => next.run(request).await,
             Err(failure) => failure.into_response(),
@@ -424,7 +424,7 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// The answer to a gRPC call: UNIMPLEMENTED, with a message that names the right port.
 fn not_grpc(site: &StatusServerState) -> Response {
-    let grpc = &site.here.membership.addresses().grpc;
+    let grpc = &site.here.membership.addresses.grpc;
     let message = format!("this is the HTTP port of a RangeKV store; gRPC is at {grpc}");
     let code = [("content-type", "application/grpc"), ("grpc-status", "12")];
     let message = HeaderValue::try_from(message).ok();

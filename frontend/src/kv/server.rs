@@ -92,7 +92,7 @@ async fn traced(frontend: &KvFrontend, request: Request) -> Result<Value, HttpEr
 
 async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, HttpError> {
     let (parts, body) = request.into_parts();
-    let own = frontend.here.membership.addresses();
+    let own = &frontend.here.membership.addresses;
     cross_origin::check(&parts.method, &parts.uri, &parts.headers, own)?;
     let path = parts.uri.path();
     let (method, allowed) = match path {

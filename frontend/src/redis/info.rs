@@ -131,14 +131,14 @@ impl NodeServices for RedisInfoProvider {
                     line("executable", program.display().to_string());
                 }
                 let uptime = node.process.started.elapsed().as_secs();
-                let port = node.membership.addresses().redis.rsplit(':').next();
+                let port = node.membership.addresses.redis.rsplit(':').next();
                 line("tcp_port", port.unwrap_or_default().to_owned());
                 line("uptime_in_seconds", uptime.to_string());
                 line("uptime_in_days", (uptime / 86_400).to_string());
                 line("rangekv_cluster", format!("{:016x}", node.identity.cluster));
                 line("rangekv_store", node.identity.store.to_string());
                 line("rangekv_node", node.identity.name.clone());
-                line("rangekv_grpc", node.membership.addresses().grpc.clone());
+                line("rangekv_grpc", node.membership.addresses.grpc.clone());
             }
             "memory" => memory(lines),
             "cpu" => {

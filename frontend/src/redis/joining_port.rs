@@ -57,7 +57,7 @@ async fn refuse(mut stream: MaybeTlsStream, membership: Arc<Membership>) -> std:
                 }
                 // By this `CLUSTER MEET` finds where a store accepts a membership.
                 Ok(true) if args[0].eq_ignore_ascii_case(b"INFO") => {
-                    let (name, grpc) = (membership.name(), &membership.addresses().grpc);
+                    let (name, grpc) = (membership.name(), &membership.addresses.grpc);
                     let info =
                         format!("# Server\r\nrangekv_node:{name}\r\nrangekv_grpc:{grpc}\r\n");
                     stream.write_all(&reply::bulk(info.as_bytes())).await?;

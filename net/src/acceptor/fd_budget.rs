@@ -229,15 +229,11 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let ConnectionQuota {
-            pool,
-            open,
-            overflow,
-        } = &*self.quota;
-        if let (OverflowPolicy::Evict(set), Some(handle)) = (overflow, &self.eviction) {
+        let (quota, pool) = (&self.quota, &self.quota.pool);
+        if let (OverflowPolicy::Evict(set), Some(handle)) = (&quota.overflow, &self.eviction) {
             set.lock().by_arrival.remove(&handle.number);
         }
-        open.fetch_sub(1, Relaxed);
+        quota.open.fetch_sub(1, Relaxed);
         if pool.used.fetch_sub(1, Relaxed) <= pool.limit - pool.limit / 16 {
             pool.is_exhausted.store(false, Relaxed);
         }

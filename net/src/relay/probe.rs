@@ -140,10 +140,9 @@ impl Dialer {
             let is_dead = history.is_dead_after(judge(direct, relayed).await);
             if is_dead != self.is_way_dead(&address) {
                 tracing::warn!(address, is_dead, "the direct way to a store has changed");
-                let note = |way: &mut PathProbeState| way.is_dead = is_dead;
-                self.relays
-                    .ways
-                    .send_modify(|ways| drop(ways.entry(address.clone()).and_modify(note)));
+                self.relays.ways.send_modify(|ways| {
+                    ways.entry(address.clone()).or_default().is_dead = is_dead;
+                });
             }
             sleep(if is_dead { PROBE_EVERY } else { SUSPECT_PAUSE }).await;
         }

@@ -68,7 +68,7 @@ pub fn read<T: DeserializeOwned>(
     kind: &str,
     known: u32,
 ) -> Result<Option<T>, DurableFileError> {
-    let read = read_with_format(files, kind, known)?;
+    let read = read_named(files, &kind.to_uppercase(), kind, known)?;
     Ok(read.map(|(_, value)| value))
 }
 
@@ -110,16 +110,8 @@ pub(super) fn copy_name(name: &str) -> String {
     format!("{name}.copy")
 }
 
-/// As [`read`], with the format in which the file was written.
-pub fn read_with_format<T: DeserializeOwned>(
-    files: &dyn DataDirFiles,
-    kind: &str,
-    known: u32,
-) -> Result<Option<(u32, T)>, DurableFileError> {
-    read_named(files, &kind.to_uppercase(), kind, known)
-}
-
-fn read_named<T: DeserializeOwned>(
+/// As [`read`], for the file `name`, with the format in which it was written.
+pub(super) fn read_named<T: DeserializeOwned>(
     files: &dyn DataDirFiles,
     name: &str,
     kind: &str,

@@ -298,7 +298,7 @@ pub(super) fn read_owner(
     supports: ClusterVersion,
 ) -> Result<Option<(Identity, DataDirVersions)>, DataDirError> {
     let path = files.path();
-    let read = atomic_file::read_with_format(files, "identity", supports.0);
+    let read = atomic_file::read_named(files, "IDENTITY", "identity", supports.0);
     let owner = read.map_err(|error| match error {
         DurableFileError::Newer { found, .. } => DataDirError::Sealed {
             path: path.to_path_buf(),
@@ -422,7 +422,8 @@ mod tests {
         // Neither version goes back.
         assert!(dir.learn_versions(versions(later, current)).unwrap());
         assert!(!dir.learn_versions(versions(current, current)).unwrap());
-        let read = atomic_file::read_with_format::<IdentityFile>(&*dir.files, "identity", later.0);
+        let read =
+            atomic_file::read_named::<IdentityFile>(&*dir.files, "IDENTITY", "identity", later.0);
         let (sealed, owner) = read.unwrap().unwrap();
         assert_eq!((sealed, owner.cluster_version), (later.0, later.0));
     }

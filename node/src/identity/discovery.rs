@@ -49,7 +49,7 @@ impl PeerIdentityReply {
         PeerIdentityReply {
             name: membership.name(),
             role: membership.role.name().into(),
-            grpc_address: membership.addresses().grpc.clone(),
+            grpc_address: membership.addresses.grpc.clone(),
             incarnation: hex_u64(membership.incarnation),
             cluster: identity.as_ref().map(|i| hex_u64(i.cluster)),
             met: membership.met.lock().iter().copied().map(hex_u64).collect(),

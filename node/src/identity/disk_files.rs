@@ -5,6 +5,7 @@ use super::data_dir::read_owner;
 use super::{DataDir, DataDirError};
 use crate::world::DataDirFiles;
 use rangekv_proto::ClusterVersion;
+use rangekv_store::unless_absent;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -49,7 +50,8 @@ impl DataDir {
 
         if !path.join("IDENTITY").try_exists().map_err(io_error)? {
             for sub in ["log", "state"] {
-                if !is_empty(&path.join(sub)).map_err(io_error)? {
+                let entries = unless_absent(fs::read_dir(path.join(sub))).map_err(io_error)?;
+                if entries.is_some_and(|mut it| it.next().is_some()) {
                     return Err(DataDirError::NoIdentity(path.to_path_buf()));
                 }
             }
@@ -68,10 +70,7 @@ impl DataDirFiles for DiskDataDirFiles {
     }
 
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        match fs::read(self.path.join(name)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read.map(Some),
-        }
+        unless_absent(fs::read(self.path.join(name)))
     }
 
     fn write(&self, name: &str, contents: &[u8]) -> io::Result<()> {
@@ -91,19 +90,8 @@ impl DataDirFiles for DiskDataDirFiles {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        match fs::remove_file(self.path.join(name)) {
-            Ok(()) => File::open(&self.path)?.sync_all(),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(e) => Err(e),
-        }
-    }
-}
-
-fn is_empty(dir: &Path) -> io::Result<bool> {
-    match fs::read_dir(dir) {
-        Ok(mut entries) => Ok(entries.next().is_none()),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(e) => Err(e),
+        let removed = unless_absent(fs::remove_file(self.path.join(name)))?;
+        removed.map_or(Ok(()), |()| File::open(&self.path)?.sync_all())
     }
 }
 

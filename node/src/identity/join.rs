@@ -196,7 +196,7 @@ async fn register(node: &Node) -> Result<ClusterVersion, String> {
 
 /// Whether this store reaches itself at the address that it tells others.
 async fn reaches_itself(world: &dyn World, membership: &Membership) -> bool {
-    let answer = Peer::at(&membership.addresses().grpc)
+    let answer = Peer::at(&membership.addresses.grpc)
         .identify(world, None)
         .await;
     answer.is_ok_and(|who| who.incarnation == membership.incarnation)

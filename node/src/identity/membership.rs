@@ -59,7 +59,7 @@ pub struct Membership {
     pub(super) asked_name: Option<String>,
     default_name: String,
     pub role: StoreRole,
-    addresses: StoreAddresses,
+    pub addresses: StoreAddresses,
     pub book: Arc<AddressBook>,
     /// Knows which process may speak for each store.
     pub witness: Arc<DataDirCloneGuard>,
@@ -129,11 +129,6 @@ impl Membership {
             (None, Some(name)) => name.clone(),
             (None, None) => self.default_name.clone(),
         }
-    }
-
-    /// Where this store is reached.
-    pub fn addresses(&self) -> &StoreAddresses {
-        &self.addresses
     }
 
     /// Why this store waits in vain, as far as somebody has said so.

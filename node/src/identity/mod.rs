@@ -69,13 +69,13 @@ pub async fn obtain(
 ) -> anyhow::Result<()> {
     tracing::info!(
         node = membership.name(),
-        grpc = membership.addresses().grpc,
-        redis = membership.addresses().redis,
+        grpc = membership.addresses.grpc,
+        redis = membership.addresses.redis,
         role = membership.role.name(),
         ?first_start,
         "the data directory is empty"
     );
-    let address = &membership.addresses().grpc;
+    let address = &membership.addresses.grpc;
     let may_found_again = match first_start {
         FirstStartMode::Single => membership.asked_name.is_some() || !is_loopback(address),
         FirstStartMode::Bootstrap(_) | FirstStartMode::BootstrapOrJoin(_) => !is_loopback(address),

@@ -10,7 +10,7 @@
 //! a third store names is only a place to ask at, because it may be out of date. A store that the book lacks must also be
 //! named by one that it has, so the stores that `ctl recover` has given up stay out.
 
-use super::address_book::{store_address, AddressBook, AddressBookEntry};
+use super::address_book::{store_address, AddressBookEntry};
 use super::membership::{record_of, Membership};
 use crate::identity::{witness, SeedAddresses};
 use crate::rpc::Peer;
@@ -50,7 +50,7 @@ pub(super) async fn ask_around(
     let mut places: BTreeSet<String> = told.into_iter().flatten().map(|i| i.grpc_address).collect();
     places.extend(contacts.grpc.iter().cloned());
     places.extend(book.all().into_values().map(|entry| entry.grpc));
-    let mut asked = BTreeSet::from([String::new(), membership.addresses().grpc.clone()]);
+    let mut asked = BTreeSet::from([String::new(), membership.addresses.grpc.clone()]);
     let mut introduced = BTreeSet::new();
     loop {
         let new: Vec<String> = places.difference(&asked).cloned().collect();
@@ -65,7 +65,7 @@ pub(super) async fn ask_around(
         let mut answers = Vec::from_iter(answers.into_iter().flatten());
         answers.sort_by_key(|it| book.get(StoreId(it.store)).is_none());
         for other in answers {
-            if meet(membership, book, &other, introduced.contains(&other.store)) {
+            if meet(membership, &other, introduced.contains(&other.store)) {
                 introduced.extend(other.others.iter().map(|it| it.store));
             }
             places.extend(other.others.into_iter().map(|store| store.grpc_address));
@@ -74,14 +74,11 @@ pub(super) async fn ask_around(
 }
 
 /// Answers a store that asks who this one is.
-pub fn answer(
-    membership: &Membership,
-    book: &AddressBook,
-    caller: Option<&pb::Identity>,
-) -> pb::Identity {
+pub fn answer(membership: &Membership, caller: Option<&pb::Identity>) -> pb::Identity {
     let mut me = membership.describe();
-    if caller.is_some_and(|caller| meet(membership, book, caller, false)) {
-        let known = book.all().into_iter().filter(|(_, e)| !e.grpc.is_empty());
+    if caller.is_some_and(|caller| meet(membership, caller, false)) {
+        let all = membership.book.all().into_iter();
+        let known = all.filter(|(_, e)| !e.grpc.is_empty());
         me.others = known.map(store_address).collect();
     }
     me
@@ -89,17 +86,12 @@ pub fn answer(
 
 /// Notes where a store of this cluster says that it is. Returns whether it belongs to the cluster: another data
 /// directory than the one that is known in its place does not. Neither does a store that the book lacks, unless it `is_introduced`.
-fn meet(
-    membership: &Membership,
-    book: &AddressBook,
-    other: &pb::Identity,
-    is_introduced: bool,
-) -> bool {
+fn meet(membership: &Membership, other: &pb::Identity, is_introduced: bool) -> bool {
     let Some(me) = membership.identity() else {
         return false;
     };
     let new = is_introduced.then(AddressBookEntry::default);
-    let Some(known) = book.get(StoreId(other.store)).or(new) else {
+    let Some(known) = membership.book.get(StoreId(other.store)).or(new) else {
         return false;
     };
     let is_known = known.incarnation == 0 || known.incarnation == other.incarnation;
@@ -111,7 +103,7 @@ fn meet(
         return true;
     }
     let entry = AddressBookEntry::from(&record_of(other.clone()));
-    match book.update([(StoreId(other.store), entry)]) {
+    match membership.book.update([(StoreId(other.store), entry)]) {
         Ok(true) if known.grpc != other.grpc_address => tracing::info!(
             store = other.store,
             node = other.name,
@@ -128,6 +120,7 @@ fn meet(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identity::address_book::AddressBook;
     use crate::identity::membership::StoreAddresses;
     use crate::identity::DataDir;
     use rangekv_pd::state::StoreRole;
@@ -183,7 +176,7 @@ mod tests {
     fn a_store_that_has_moved_is_known_by_its_own_word() {
         let dir = tempfile::tempdir().unwrap();
         let (membership, book) = store(dir.path());
-        let answer = answer(&membership, &book, Some(&caller(7, 2, 5)));
+        let answer = answer(&membership, Some(&caller(7, 2, 5)));
         let others: Vec<_> = answer.others.iter().map(|o| &o.grpc_address[..]).collect();
         assert_eq!(others, ["a:1", "new:1", "c:1"]);
         assert_eq!(book.grpc(StoreId(2)).as_deref(), Some("new:1"));
@@ -193,7 +186,7 @@ mod tests {
     fn unknown_stores_change_nothing_and_are_told_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let (membership, book) = store(dir.path());
-        answer(&membership, &book, Some(&caller(7, 2, 5)));
+        answer(&membership, Some(&caller(7, 2, 5)));
         let known = book.all();
         let unknown_stores = [
             ("another cluster", caller(8, 2, 5)),
@@ -205,13 +198,11 @@ mod tests {
         for (who, mut unknown_store) in unknown_stores {
             unknown_store.grpc_address = "unknown:1".into();
             assert!(
-                answer(&membership, &book, Some(&unknown_store))
-                    .others
-                    .is_empty(),
+                answer(&membership, Some(&unknown_store)).others.is_empty(),
                 "{who}"
             );
             assert_eq!(book.all(), known, "{who}");
         }
-        assert!(answer(&membership, &book, None).others.is_empty());
+        assert!(answer(&membership, None).others.is_empty());
     }
 }

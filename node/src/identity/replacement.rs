@@ -48,10 +48,6 @@ impl ReplacementRecord {
     pub fn forget(files: &dyn DataDirFiles) -> Result<(), DurableFileError> {
         atomic_file::remove(files, KIND)
     }
-
-    fn write(&self, files: &dyn DataDirFiles) -> Result<(), DurableFileError> {
-        atomic_file::write(files, KIND, FORMAT, self)
-    }
 }
 
 /// Why a damaged store is not removed.
@@ -85,7 +81,7 @@ pub async fn leave(
     let others = membership.book.others(me.store_id()).into_iter();
     let mut contacts = BTreeSet::from_iter(others.filter_map(|it| membership.book.grpc(it)));
     contacts.extend(seeds.iter().cloned());
-    contacts.remove(&membership.addresses().grpc);
+    contacts.remove(&membership.addresses.grpc);
     let mut turn = VecDeque::from_iter(contacts);
     let (mut progress, mut last_answer, mut logged) = (world.uptime(), None, BTreeSet::new());
     while let Some(address) = turn.pop_front() {
@@ -95,9 +91,8 @@ pub async fn leave(
         let attempt = RemovalAttempt {
             world,
             address: &address,
-            files: &*membership.files,
+            membership,
             me: &me,
-            own_address: &membership.addresses().grpc,
         };
         let why = match attempt.run().await {
             Ok(()) => return Ok(()),
@@ -128,14 +123,14 @@ pub async fn leave(
 struct RemovalAttempt<'a> {
     world: &'a dyn World,
     address: &'a str,
-    files: &'a dyn DataDirFiles,
+    membership: &'a Membership,
     me: &'a Identity,
-    own_address: &'a str,
 }
 
 impl RemovalAttempt<'_> {
     async fn run(&self) -> Result<(), RemovalError> {
-        let has_asked = ReplacementRecord::read(self.files)?.is_some_and(|it| it.old == *self.me);
+        let files = &*self.membership.files;
+        let has_asked = ReplacementRecord::read(files)?.is_some_and(|it| it.old == *self.me);
         let status: ClusterStatus = self.ask(CtlCommand::Status).await?;
         let is_member = is_member(&status, self.me, has_asked, self.world.uptime())?;
         let others = status.present_stores().filter(|it| it.id != self.me.store);
@@ -149,18 +144,18 @@ impl RemovalAttempt<'_> {
         };
         if is_member {
             self.check_spared(&status).await?;
-            replacement.write(self.files)?;
+            atomic_file::write(files, KIND, FORMAT, &replacement)?;
             let (store, force) = (self.me.name.clone(), false);
             let _: StoreInfo = self.ask(CtlCommand::StoreRemove { store, force }).await?;
         }
         replacement.is_removed = true;
-        Ok(replacement.write(self.files)?)
+        Ok(atomic_file::write(files, KIND, FORMAT, &replacement)?)
     }
 
     /// replaced-only-if-spared
     async fn check_spared(&self, status: &ClusterStatus) -> Result<(), RemovalError> {
-        let mut stores = status.present_stores();
-        if stores.any(|it| it.id == self.me.store && it.grpc_address != self.own_address) {
+        let (mut stores, own) = (status.present_stores(), &self.membership.addresses);
+        if stores.any(|it| it.id == self.me.store && it.grpc_address != own.grpc) {
             let why = "the store last ran at another address, so this directory may be a copy";
             return Err(RemovalError::Final(why.into()));
         }

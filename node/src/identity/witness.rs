@@ -24,7 +24,6 @@ use prost::Message;
 use rangekv_net::greeting::StoreHandshake;
 use rangekv_proto::internal::{self as pb, RunMark};
 use rangekv_proto::StoreId;
-use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -68,8 +67,8 @@ pub struct DataDirCloneGuard {
     saving: Mutex<()>,
     /// The uptime and the text of the latest refusal, by store.
     refusals: Mutex<BTreeMap<u64, (Duration, String)>>,
-    /// Why this run must end.
-    verdict: watch::Sender<Option<String>>,
+    /// The first reason why this run must end.
+    verdict: OnceLock<String>,
 }
 
 impl DataDirCloneGuard {
@@ -79,7 +78,7 @@ impl DataDirCloneGuard {
         if let Some(why) = read_verdict(files, incarnation)? {
             return Err(shut_out_error(membership, &why));
         }
-        let runs = read_unless_damaged::<Vec<RunMark>>(files, "runs")?;
+        let runs = atomic_file::read_expendable::<Vec<RunMark>>(files, "runs", FORMAT)?;
         let runs = runs.filter(|runs| runs.first().is_some_and(|it| it.incarnation == incarnation));
         let forgotten = RunMark {
             incarnation,
@@ -87,7 +86,7 @@ impl DataDirCloneGuard {
             sequence: UNKNOWN_END,
         };
         *self.earlier_runs.lock() = runs.unwrap_or(vec![forgotten]);
-        let marks = read_unless_damaged(files, "witness")?;
+        let marks = atomic_file::read_expendable(files, "witness", FORMAT)?;
         self.marks.send_replace(marks.unwrap_or_default());
         self.own.get_or_init(|| (number.max(1), incarnation));
         Ok(())
@@ -229,10 +228,6 @@ impl DataDirCloneGuard {
         self.refusals.lock().insert(other.store, refusal);
     }
 
-    fn shut_out(&self, why: String) {
-        self.verdict.send_modify(|it| *it = it.take().or(Some(why)));
-    }
-
     /// Writes the marks. Blocks on the disk.
     fn save(&self, membership: &Membership) -> Result<(), DurableFileError> {
         let _saving = self.saving.lock();
@@ -249,20 +244,6 @@ pub fn read_verdict(
 ) -> Result<Option<String>, DurableFileError> {
     let verdict: Option<(u64, String)> = atomic_file::read(files, "shut_out", FORMAT)?;
     Ok(verdict.filter(|it| it.0 == incarnation).map(|it| it.1))
-}
-
-/// Reads a file whose loss only weakens the evidence, and so must not stop the store.
-fn read_unless_damaged<T: DeserializeOwned>(
-    files: &dyn DataDirFiles,
-    kind: &str,
-) -> Result<Option<T>, DurableFileError> {
-    match atomic_file::read(files, kind, FORMAT) {
-        Err(DurableFileError::Damaged { path, why }) => {
-            tracing::warn!(path = %path.display(), why, "a damaged file is begun anew");
-            Ok(None)
-        }
-        read => read,
-    }
 }
 
 /// Whether a directory with these `runs` has all that was durable at `mark`. A mark of another incarnation says nothing about it.
@@ -284,8 +265,7 @@ pub async fn confirm_start(
     };
     let asking = rejoin::ask_around(world, membership, &contacts);
     world.timeout(START_WAIT_MAX, asking).await;
-    let verdict = membership.witness.verdict.borrow().clone();
-    if let Some(why) = verdict {
+    if let Some(why) = membership.witness.verdict.get().cloned() {
         return Err(record_verdict(world, membership, why).await);
     }
     membership.witness.confirmed.get_or_init(|| ());
@@ -359,7 +339,7 @@ async fn living_twin(
     if store == membership.identity()?.store_id() {
         let has_precedence = caller.is_starting && witness.confirmed.get().is_some();
         witness.own_mark().filter(is_rival)?;
-        return has_precedence.then(|| membership.addresses().grpc.clone());
+        return has_precedence.then(|| membership.addresses.grpc.clone());
     }
     let mark = witness.mark(store).filter(is_rival)?;
     let peer = membership.book.peer(store)?;
@@ -390,7 +370,7 @@ fn heed(membership: &Membership, other: &pb::Identity) {
     };
     let (name, address) = (&other.name, &other.grpc_address);
     let why = format!("{name} at {address} says that {why}");
-    membership.witness.shut_out(why);
+    membership.witness.verdict.get_or_init(|| why);
 }
 
 /// Keeps the marks on disk. Ends when this run is shut out.
@@ -398,9 +378,8 @@ pub async fn keep(node: Arc<Node>) -> anyhow::Error {
     let (world, witness) = (&*node.world, &node.membership.witness);
     let watching = async {
         loop {
-            let verdict = witness.verdict.borrow().clone();
-            match verdict.or_else(|| node.shared.lost_entries.get().cloned()) {
-                Some(why) => return why,
+            match witness.verdict.get().or(node.shared.lost_entries.get()) {
+                Some(why) => return why.clone(),
                 None => world.sleep(POLL_INTERVAL).await,
             }
         }

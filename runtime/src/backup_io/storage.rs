@@ -77,7 +77,7 @@ const NO_TARGET: &str = "the node lacks --backup-to";
 
 impl ExternalStorage for RealExternalStorage {
     fn connect(&self) -> Rc<dyn DestinationCluster> {
-        let endpoints = vec![self.node.membership.addresses().grpc.clone()];
+        let endpoints = vec![self.node.membership.addresses.grpc.clone()];
         let login = ClientCredentials {
             dialer: self.node.process.dialer.clone(),
             authorization: None,

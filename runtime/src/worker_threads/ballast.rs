@@ -4,6 +4,7 @@
 //! filled it. Then the raft log and the state engine have space to carry out deletions, and a store that
 //! stopped for lack of space can start. When there is space again, the file is made anew.
 
+use rangekv_store::unless_absent;
 use rustix::fs::{fallocate, FallocateFlags};
 use std::fs::{self, File};
 use std::io;
@@ -26,11 +27,8 @@ impl Ballast {
 
     /// Gives its space away, or takes it, by how much is free besides. Returns whether it gave it away now.
     pub fn balance(&self, free: u64, reserve: u64) -> io::Result<bool> {
-        let held = match fs::metadata(&self.path) {
-            Ok(found) => found.len() == self.bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-            Err(error) => return Err(error),
-        };
+        let held =
+            unless_absent(fs::metadata(&self.path))?.is_some_and(|it| it.len() == self.bytes);
         if held && free < self.bytes {
             fs::remove_file(&self.path)?;
             return Ok(true);

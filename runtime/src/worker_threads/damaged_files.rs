@@ -11,6 +11,7 @@ use rangekv_node::health::checks::{NO_LEADER, NO_MAJORITY, REPLICA_REPLACED, STO
 use rangekv_node::identity::DataDirError;
 use rangekv_proto::StoreId;
 use rangekv_store::engine::rocks::OpenError;
+use rangekv_store::unless_absent;
 use rangekv_store::worker::inspection::InspectionError;
 use std::fs::{self, File};
 use std::io;
@@ -151,11 +152,4 @@ fn folders(data_dir: &Path) -> io::Result<Vec<(StoreId, PathBuf)>> {
         found.extend(id.map(|id| (StoreId(id), entry.path())));
     }
     Ok(found)
-}
-
-fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }

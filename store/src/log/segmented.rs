@@ -458,10 +458,6 @@ impl<D: LogDisk> SegmentedLog<D> {
         }
         self.staged = out;
     }
-
-    fn live_bytes(&self) -> u64 {
-        self.groups.values().map(GroupLogIndex::bytes).sum()
-    }
 }
 
 // votes-never-forgotten (I7)
@@ -627,7 +623,8 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
     }
 
     fn pinning_groups(&self, is_disk_full: bool) -> Vec<RangeId> {
-        let (total, live) = (self.total_bytes(), self.live_bytes());
+        let total = self.total_bytes();
+        let live: u64 = self.groups.values().map(GroupLogIndex::bytes).sum();
         // The copies take disk space before they free any.
         let target = if is_disk_full && live <= self.config.segment_bytes / 4 {
             0

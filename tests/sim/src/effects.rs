@@ -381,10 +381,7 @@ impl Cluster {
         program.runtime.world.spawn(async move {
             let reply = match (rpc, node) {
                 (Store(Rpc::Identify(caller)), _) => {
-                    Ok(
-                        rejoin::answer(&membership, &membership.book, caller.as_ref())
-                            .encode_to_vec(),
-                    )
+                    Ok(rejoin::answer(&membership, caller.as_ref()).encode_to_vec())
                 }
                 (Store(Rpc::Initialise(offer)), _) => Ok(membership.answer(&offer).encode_to_vec()),
                 (Store(Rpc::Join(request)), Some(node)) => {

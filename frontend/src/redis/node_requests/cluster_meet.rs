@@ -40,7 +40,7 @@ pub(super) async fn meet(
     if known {
         return Ok(reply::ok());
     }
-    let me = &node.membership.addresses().grpc;
+    let me = &node.membership.addresses.grpc;
     let (grpc, identity) = find(node, &address, bus).await.map_err(|why| {
         AdminError::Refused(format!(
             "no RangeKV store answers at {address}: {why}; start it with `--join {me}`, and it \

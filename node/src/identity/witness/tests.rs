@@ -63,7 +63,7 @@ fn witness_of(dir: &Path, other: &Membership, sequence: u64) -> Arc<Membership> 
 fn is_refused(witness: &Membership, other: &Membership) -> bool {
     heed(other, &witness.describe());
     let is_refused = witness.witness.lacks_mark(&other.describe());
-    assert_eq!(other.witness.verdict.borrow().is_some(), is_refused);
+    assert_eq!(other.witness.verdict.get().is_some(), is_refused);
     is_refused
 }
 
@@ -141,5 +141,5 @@ fn a_run_that_goes_back_is_noticed_but_a_late_answer_is_harmless() {
     assert_eq!(witness.mark(store).unwrap().sequence, 50);
     other.witness.durable.get().unwrap().store(5, Relaxed);
     heed(&other, &member.describe());
-    assert!(other.witness.verdict.borrow().is_some());
+    assert!(other.witness.verdict.get().is_some());
 }

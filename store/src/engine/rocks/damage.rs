@@ -109,12 +109,9 @@ impl DamagedFiles {
     /// Reads the note in the database's directory.
     pub fn read(dir: &Path) -> io::Result<DamagedFiles> {
         let damaged = DamagedFiles::default();
-        match fs::read(dir.join(NOTE)) {
-            Ok(note) => String::from_utf8_lossy(&note)
-                .lines()
-                .for_each(|line| _ = damaged.add(line)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
+        let note = crate::unless_absent(fs::read(dir.join(NOTE)))?.unwrap_or_default();
+        for line in String::from_utf8_lossy(&note).lines() {
+            damaged.add(line);
         }
         Ok(damaged)
     }

@@ -55,11 +55,9 @@ struct TempFiles(Vec<PathBuf>);
 impl Drop for TempFiles {
     fn drop(&mut self) {
         for path in &self.0 {
-            if let Err(error) = fs::remove_file(path) {
+            if let Err(error) = crate::unless_absent(fs::remove_file(path)) {
                 // Opening the engine tries again.
-                if error.kind() != io::ErrorKind::NotFound {
-                    tracing::warn!(%error, path = %path.display(), "cannot remove a staged file");
-                }
+                tracing::warn!(%error, path = %path.display(), "cannot remove a staged file");
             }
         }
     }

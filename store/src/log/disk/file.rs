@@ -336,10 +336,7 @@ impl LogDisk for FileDisk {
     }
 
     fn read_mark(&mut self) -> io::Result<Vec<u8>> {
-        match fs::read(self.mark_path()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            read => read,
-        }
+        Ok(crate::unless_absent(fs::read(self.mark_path()))?.unwrap_or_default())
     }
 
     fn trim_spares(&mut self) -> io::Result<()> {

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 const IO_THREADS: &str = "io";
 
 /// Runs a node until SIGTERM or SIGINT. A second signal skips moving leaders away. SIGHUP reopens the log; with
-/// `--secure`, [`Watch`](rangekv_runtime::secure::reload::Watch) hears it as well.
+/// `--secure`, [`CredentialWatcher`](rangekv_runtime::secure::reload::CredentialWatcher) hears it as well.
 pub fn start(options: NodeOptions, log_format: LogFormat) -> ExitCode {
     log(log_format);
     end_with_panics_of_threads();

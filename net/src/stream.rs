@@ -1,4 +1,4 @@
-//! A connection that tasks of the runtime use, with or without TLS. It comes from a [`Gate`](crate::acceptor::Gate) or a
+//! A connection that tasks of the runtime use, with or without TLS. It comes from a [`Acceptor`](crate::acceptor::Acceptor) or a
 //! [`Dialer`](crate::dial::Dialer). What is written must be flushed.
 
 use crate::acceptor::http2::Http2FrameTracker;

@@ -1,7 +1,7 @@
 //! What became of a write whose outcome is unknown: the names of writes, and the answers of replicas.
 //!
 //! A gateway names each write by a [`WriteId`], and sends it to one leader in one term. If it hears no outcome, it asks the
-//! range's replicas by [`Body::Outcome`](crate::Body::Outcome). They answer with a [`WriteOutcome`].
+//! range's replicas by [`RequestBody::Outcome`](crate::RequestBody::Outcome). They answer with a [`WriteOutcome`].
 
 use crate::varint;
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -1,7 +1,7 @@
 //! The time by the clocks of a majority of stores, not by this store's alone.
 //!
 //! If a leader went by a clock that is an hour fast, it would remove all records that expire within that hour. So
-//! stores tell each other what their clocks show, with each keepalive ([`crate::wire::Payload::Keepalive`]), and
+//! stores tell each other what their clocks show, with each keepalive ([`crate::wire::EnvelopePayload::Keepalive`]), and
 //! evaluate by the median. A reading is kept as its distance to this process's monotonic clock, so a store that has
 //! fallen silent still counts.
 //!

@@ -5,6 +5,6 @@
 pub use parking_lot::{Mutex, RwLock};
 pub use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, AtomicUsize};
 
-/// Number of [marks](crate::consistent_read::Marks), at most 2¹⁶. A read must try again if one of its lock keys shares a mark with a lock key that is
+/// Number of [marks](crate::consistent_read::SeqlockTable), at most 2¹⁶. A read must try again if one of its lock keys shares a mark with a lock key that is
 /// being written.
 pub const MARKS: usize = 1 << 15;

@@ -10,7 +10,7 @@
 //! | `MSETEX` | with a condition, which keys exist? then a `SET` for each key |
 //! | `JSON.MGET` | as `MGET` |
 //! | `JSON.MSET` | a dry run of the same command for the keys of each range; then that command |
-//! | `SINTER … PFCOUNT LCS` | the [records] of the keys, over which the command is evaluated here |
+//! | `SINTER … PFCOUNT LCS` | the records of the keys, over which the command is evaluated here |
 //! | `SORT` | the records of the collection; those that the patterns name; with `STORE`, the result |
 //! | `RENAME RENAMENX COPY` | the value, [serialized_value]; then it is put there |
 //! | `…STORE BITOP PFMERGE` | the result, made where all sources are, or here over their records; then it is put there |

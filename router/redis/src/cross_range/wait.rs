@@ -20,7 +20,7 @@ pub struct CrossRangeWait {
     name: Bytes,
     /// For so long the client has waited before, in milliseconds.
     waited_ms: u64,
-    /// For streams: the group as [`Follow`](rangekv_model_redis::types::stream::blocking_read::Follow) has it, and the ids after which
+    /// For streams: the group as [`BlockingReadArgs`](rangekv_model_redis::types::stream::blocking_read::BlockingReadArgs) has it, and the ids after which
     /// entries are wanted.
     entries: Option<(Bytes, Vec<Bytes>)>,
 }

@@ -9,7 +9,7 @@
 //! `\0ENDS` says what `$` means, before the command is sent for the first time. All tries then ask for what comes after
 //! that, so they miss nothing that is written in between.
 //!
-//! `\0FOLLOW` answers later if there is nothing, as `\0AWAIT` does for lists: see [`Parking`](rangekv_model::eval::Parking).
+//! `\0FOLLOW` answers later if there is nothing, as `\0AWAIT` does for lists: see [`KeyWaitRequest`](rangekv_model::eval::KeyWaitRequest).
 //! The group is empty for an `XREAD`, else it is `+` and the name, and the ids don't matter. Of the consumers that wait in
 //! one group, each write wakes one. Readers without a group are all woken.
 
@@ -26,7 +26,7 @@ use bytes::Bytes;
 use rangekv_model::eval::WaitersToWake;
 
 /// The command that waits for entries of streams: their record keys, and the ids after which entries are wanted. `name`
-/// and `waited_ms` are those of a [wait](rangekv_model::eval::Parking::Wait).
+/// and `waited_ms` are those of a [wait](rangekv_model::eval::KeyWaitRequest::Wait).
 pub fn follow_command(
     name: &Bytes,
     waited_ms: u64,

@@ -1,7 +1,7 @@
 //! The operators of one term: the running ones, at most one per range, and the last ones that
 //! ended.
 //!
-//! [`advance`](Operators::advance) looks at a range as it was just reported, and returns the order
+//! [`advance`](OperatorTable::advance) looks at a range as it was just reported, and returns the order
 //! to send to its leader now. A step is sent again if its store has reported a failure, or if
 //! nothing has been heard of it for a while.
 

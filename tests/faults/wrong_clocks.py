@@ -76,8 +76,8 @@ def outage(name, first, last):
     gone = [key for key in keys if not client.exists(key)]
     assert not gone, f"{name}: {len(gone)} of {len(keys)} keys have expired early: {gone[:5]}"
     assert client.exists(*[f"over:{n}" for n in NAMES]) == 0, f"{name}: keys outlive their TTL"
-    client.set("later", "v", ex=SESSION)
-    assert client.ttl("later") <= SESSION, f"{name}: the time is still uncertain"
+    # TIME is the start of the interval, so it may be right before the last clock has been heard.
+    until(f"{name}: the time is certain", lambda: client.set("later", "v", ex=SESSION) and client.ttl("later") <= SESSION)
     for node in cluster.nodes:
         node.kill()
         node.check_log()

@@ -27,7 +27,7 @@
 //! - If it replies with an error of its own, or with a null, the whole transaction is [refused](rangekv_model::eval::Txn::refuse).
 //! - As in Redis, a command that fails writes nothing, and its error is its element of the reply.
 //!   The other commands take effect.
-//! - Unless every watched key is certainly unchanged since its `WATCH`, nothing is written and the
+//! - Unless every watched key is certainly unchanged since its `WATCH`, no command runs and the
 //!   reply is a null:
 //!   1. The stamp names the evaluation, and its leader, that answered the `WATCH` ([`WatchTracker`]).
 //!      Only this leader knows, in memory, what was written since. Any other leader refuses, and so
@@ -37,7 +37,7 @@
 //!      and garbage. As in Redis, it counts even if its value stays the same. So `DEL` followed by
 //!      a new value is a conflict, and so is a write of the same connection before `MULTI`.
 //!   3. `WATCH` removes an expired record as part of its own evaluation. So an expired record that
-//!      `EXEC` meets has expired after the `WATCH`. No write reports this; it is a conflict.
+//!      `EXEC` meets has expired after the `WATCH`. That is a conflict, and `EXEC` removes the record too.
 //! - False conflicts are possible: after a change of leader, a split or a merge, when a leader has
 //!   too many keys to remember, when garbage below the key was collected, or while a large value arrives
 //!   for the key. A real conflict is never missed.
@@ -270,7 +270,7 @@ fn execute(call: &mut CommandCall) -> CommandResult {
         }
         if crate::layout::keys::is_interleaved(key)
             || !call.txn.is_unchanged(key, stamp)
-            || has_expired(call, key)
+            || remove_if_expired(call, key)
         {
             call.txn.refuse();
             return Ok(reply::nil_array(call.protocol));
@@ -326,10 +326,10 @@ fn execute(call: &mut CommandCall) -> CommandResult {
     Ok(replies.finish())
 }
 
-/// Whether there is an expired record at a key.
-fn has_expired(call: &CommandCall, key: &[u8]) -> bool {
-    let record = call.txn.get(key);
-    record.is_some_and(|record| ValueRecord::parse(record).is_expired(call.context.now_ms))
+/// Whether there was an expired record at a key. It is removed (expired-means-removed).
+fn remove_if_expired(call: &mut CommandCall, key: &Bytes) -> bool {
+    let is_expired = |record| ValueRecord::parse(record).is_expired(call.context.now_ms);
+    call.txn.get(key).is_some_and(is_expired) && call.inspect(key).is_none()
 }
 
 #[cfg(test)]
@@ -520,7 +520,9 @@ mod tests {
         ] {
             let (reply, _, _, writes) = ask(now_ms, &exec(watched), Some(&memory));
             let expected = if done { "*1\r\n+OK\r\n" } else { "*-1\r\n" };
-            assert_eq!((&reply[..], writes > 0), (expected.as_bytes(), done));
+            // At 1000, the one write removes the expired key.
+            let written = usize::from(done || now_ms == 1000);
+            assert_eq!((&reply[..], writes), (expected.as_bytes(), written));
         }
         assert!(!ask(999, &exec(&[("k", "now")]), None).2);
     }

@@ -74,7 +74,7 @@ impl Records {
             &ExportSelection {
                 view: &self.0,
                 dialect,
-                now_ms: 0,
+                now_ms: 2_000_000,
                 progress: &|_, _| {},
             },
             Box::new(writer),
@@ -204,6 +204,15 @@ fn expiries_that_have_passed_remove_nothing() {
         records.write(RdbDialect::Redis6_2).unwrap(),
         expected.write(RdbDialect::Redis6_2).unwrap()
     );
+}
+
+#[test]
+fn a_file_has_expired_keys_with_their_times() {
+    let (mut records, mut loaded) = (Records::default(), Records::default());
+    records.run("SET k v PXAT 1500000");
+    let file = records.write(RdbDialect::Redis6_2).unwrap();
+    assert_eq!(loaded.load(&file).len(), 1);
+    assert_eq!(loaded.0, records.0);
 }
 
 #[test]

@@ -16,14 +16,14 @@ use rangekv_model_redis::RedisModel;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
-/// About 10,000 short keys. An answer that leaves out more does not wait for their removal, which could take minutes.
+/// About 10,000 short keys. If an answer would leave out more, the next round names the others.
 const KEYS_BYTES_MAX: usize = 1 << 20;
 
 /// The keys of which one evaluation has left out something because it has expired.
 pub(crate) struct ExpiredKeys {
     /// Expiry times up to this one have passed, ms since the Unix epoch.
     pub until_ms: u64,
-    /// `None` = there are too many, or the coordinator would not remove them.
+    /// `None` = the coordinator would not remove them.
     keys: RefCell<Option<BTreeSet<Bytes>>>,
     bytes: Cell<usize>,
 }
@@ -40,14 +40,15 @@ impl ExpiredKeys {
 
     /// Whether [`add`](Self::add) has any effect.
     pub fn is_collecting(&self) -> bool {
-        self.keys.borrow().is_some()
+        self.keys.borrow().is_some() && self.bytes.get() < KEYS_BYTES_MAX
     }
 
     pub fn add(&self, key: &[u8]) {
-        let mut keys = self.keys.borrow_mut();
+        if !self.is_collecting() {
+            return;
+        }
         self.bytes.set(self.bytes.get() + lock_key_bytes(key));
-        keys.take_if(|_| self.bytes.get() > KEYS_BYTES_MAX);
-        if let Some(keys) = keys.as_mut() {
+        if let Some(keys) = self.keys.borrow_mut().as_mut() {
             guard::allocate(lock_key_bytes(key));
             keys.insert(Bytes::copy_from_slice(key));
         }

@@ -79,12 +79,12 @@ fn documents_that_expire_during_a_search_do_not_prolong_it() {
 }
 
 #[test]
-fn a_search_does_not_wait_for_the_removal_of_a_mass_expiry() {
+fn a_search_removes_a_mass_expiry_in_several_rounds() {
     let cluster = expiring(1 << 30, 0);
     for n in 0..1_100 {
         cluster.run(&format!("HSET {{a}}{n:01000} n 1"));
         cluster.run(&format!("PEXPIRE {{a}}{n:01000} 10"));
     }
     assert_eq!(run_later(&cluster, "FT.SEARCH i *"), "[0]");
-    assert_eq!(count(&cluster), "[1100]");
+    assert_eq!(count(&cluster), "[0]");
 }

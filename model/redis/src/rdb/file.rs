@@ -366,7 +366,8 @@ pub struct ExportSelection<'a> {
     pub view: &'a dyn View,
     /// Who must be able to read the file.
     pub dialect: RdbDialect,
-    /// Keys that have expired at this time are left out, ms since the Unix epoch.
+    /// Idempotent ids of streams that have expired at this time are left out, ms since the Unix epoch. As in Redis, an expired key is written
+    /// with its time, and the server that loads the file drops it.
     pub now_ms: u64,
     /// Hears the number of keys so far, and the slot that is reached in the present database.
     pub progress: &'a dyn Fn(u64, u16),
@@ -465,9 +466,6 @@ impl RdbFileWriter<'_> {
         let key = Bytes::copy_from_slice(key);
         let value = ValueRecord::parse(Bytes::copy_from_slice(record));
         let (slot, db, name) = keys::decode(&key).expect("it is a key's metadata record");
-        if value.is_expired(self.selection.now_ms) {
-            return Ok(());
-        }
         let db = db.number;
         if self.db.replace(db) != Some(db) {
             self.out.byte(SELECT).length(db.into());

@@ -21,8 +21,8 @@ SET = [*NEW_KEYS, "--pipeline", 8, "--", "SET", "key:__key__", "__value__"]
 class Run:
     """One load on a new cluster. It is sampled while the `with` block begins, and the cluster stays until the block ends."""
 
-    def __init__(self, results, flags, name, caption, load, prepare=()):
-        self.results, self.flags, self.name, self.load, self.prepare = results, flags, name, load, prepare
+    def __init__(self, results, flags, name, caption, load, prepare=(), each_second=None):
+        self.results, self.flags, self.name, self.load, self.prepare, self.each_second = results, flags, name, load, prepare, each_second
         self.lab, self.samples = Lab(), []
         results.begin(name, caption)
 
@@ -52,8 +52,10 @@ class Run:
         began = time.monotonic()
         with concurrent.futures.ThreadPoolExecutor() as pool:
             outputs = [pool.submit(it.communicate) for it in clients]
+            beside = pool.submit(self.repeat, outputs)
             while concurrent.futures.wait(outputs, timeout=self.flags.every).not_done and time.monotonic() - began < self.flags.seconds:
                 self.samples.append(self.sample(time.monotonic() - began))
+            beside.result()
             load, reads, writes = (json.loads(it.result()[0]) for it in outputs)
         self.rates = [it["succeeded"] for it in load["timeline"]][:self.flags.seconds]
         for sample in self.samples:
@@ -68,6 +70,11 @@ class Run:
         self.results.row("the requests' p99, and errors", f"{p99(load)}, {load['failed']}")
         self.results.row("p99 of reads and of writes in another database", f"{p99(reads)}, {p99(writes)}")
         self.results.row("the slowest `DBSIZE`", f"{max(it['dbsize_ms'] for it in self.samples):,.0f} ms")
+
+    def repeat(self, until):
+        redis = resp.Connection(self.cluster.addresses[0])
+        while self.each_second and concurrent.futures.wait(until, timeout=1).not_done:
+            self.each_second(redis)
 
     def sample(self, seconds):
         keys, took = timed(lambda: self.admin.ask("DBSIZE"))
@@ -128,7 +135,16 @@ def below(results, flags):
 
 
 def evicting(results, flags):
-    with Run(results, flags, "evicting", f"The same with a `maxmemory` of {MAXMEMORY // MIB} MiB", SET, limit(MAXMEMORY)) as run:
+    hot, hits = [f"hot:{n}" for n in range(1_000)], []
+
+    def read_hot_keys(redis):
+        """Reads them as a cache's client does, and sets the missing ones again."""
+        missing = [key for key, value in zip(hot, redis.ask("MGET", *hot)) if value is None]
+        redis.pipeline([("SET", key, "x" * 100) for key in missing])
+        hits.append(1 - len(missing) / len(hot))
+
+    with Run(results, flags, "evicting", f"The same with a `maxmemory` of {MAXMEMORY // MIB} MiB", SET, limit(MAXMEMORY), read_hot_keys) as run:
+        results.row("the hit rate of 1,000 keys that are read every second", f"{statistics.mean(hits[1:]):.3f}")
         results.row("the most data ÷ `maxmemory`", f"{max(it['used_mib'] for it in run.samples) * MIB / MAXMEMORY:.2f}")
         run.compare_rate("below")
 

@@ -12,8 +12,8 @@ use super::DebtReading;
 
 /// The delay is this many nanoseconds times `2^level − 1`.
 const DELAY_UNIT_NS: f64 = 16_000.0;
-/// About a second.
-const LEVEL_MAX: f64 = 16.0;
+/// About eight seconds. One short script may write thousands of keys.
+const LEVEL_MAX: f64 = 19.0;
 
 /// If writes are twice as fast as allowed, the level rises by so much in a window. From about 2 on, the delay would oscillate.
 const INTEGRAL_GAIN: f64 = 0.7;

@@ -31,8 +31,9 @@ use tokio::sync::Notify;
 const SEND_EVERY: Duration = Duration::from_millis(50);
 /// Another store's delays count for so many such intervals.
 const VALID_INTERVALS: u32 = 20;
-/// A debt is forgotten when it has not been reported for so many of its windows, and at least so many milliseconds.
-const FORGET_AFTER: (u64, u64) = (2, 3_000);
+/// A debt is forgotten when it has not been reported for so many of its windows, and at least so many milliseconds. A report may wait for a
+/// store that hangs.
+const FORGET_AFTER: (u64, u64) = (2, 5_000);
 
 /// The writers that cause a debt.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -111,6 +111,10 @@ struct GcProgress {
     tasks: BTreeMap<Bytes, Option<GcLag>>,
     /// Records, since the last report.
     removed: u64,
+    /// The records of each part of the database that the store led at the last report.
+    records: BTreeMap<(Bytes, Bytes), i64>,
+    /// The sum of their changes. A range that comes or goes adds nothing, since no client has caused that.
+    growth: i64,
 }
 
 /// How long the garbage had waited that a task has removed last, and the [uptime](crate::world::World::uptime) of that removal.
@@ -149,7 +153,8 @@ async fn survey(node: &Arc<Node>) {
         if node.engine.damage().is_some() {
             continue;
         }
-        let (scope, busy) = (GcScope::of(node), all.clone());
+        let (scope, mut busy) = (GcScope::of(node), all.clone());
+        busy.retain(|_, progress| !progress.lock().tasks.is_empty());
         let found = blocking(node, move |node| {
             // The statistics learn of a write when it leaves the write buffer.
             drop(node.engine.snapshot());
@@ -159,9 +164,7 @@ async fn survey(node: &Arc<Node>) {
             [GcIndex::Expiry, GcIndex::Garbage]
                 .map(|index| (index, scope.partitions(|start| index.first(node, start))))
         });
-        let found = found.await;
-        all.retain(|_, progress| !progress.lock().tasks.is_empty());
-        for (index, partitions) in found.into_iter().flatten() {
+        for (index, partitions) in found.await.into_iter().flatten() {
             for partition in partitions {
                 let progress = all.entry((index, partition.db)).or_default();
                 if !progress.lock().tasks.contains_key(&partition.end) {
@@ -185,18 +188,24 @@ fn report(
     (index, db): (GcIndex, Database),
     progress: &SharedProgress,
 ) {
-    let mut balance = 0;
-    for (start, end) in scope.led_spans(db) {
+    let count = |span: (Bytes, Bytes)| {
+        let mut records = 0;
         node.statistics
-            .each_bucket(&start, &end, |_, counts| balance += counts.records);
-    }
+            .each_bucket(&span.0, &span.1, |_, counts| records += counts.records);
+        (span, records)
+    };
+    let records = BTreeMap::from_iter(scope.led_spans(db).map(count));
     let mut progress = progress.lock();
+    let change = |(span, now): (_, &i64)| Some(now - progress.records.get(span)?);
+    progress.growth += records.iter().filter_map(change).sum::<i64>();
+    progress.records = records;
     let lags = progress.tasks.values().flatten();
     let lags = lags.filter(|it| node.world.since(it.at) < STUCK_AFTER);
     let reading = DebtReading {
         size: lags.map(|it| it.lag.as_millis() as u64).max().unwrap_or(0),
         bound: LAG_MS_MAX,
-        balance: balance.max(0) as u64,
+        // Only its changes count, so it begins far from 0.
+        balance: ((1 << 48) + progress.growth) as u64,
         paid: Some(std::mem::take(&mut progress.removed)),
     };
     node.report_debt(index.debt(), Tenant::Database(db.number), reading);
@@ -213,9 +222,13 @@ struct GcTask {
 impl GcTask {
     /// Goes through the partition until it is no longer behind, and pauses. The survey starts no other task for it meanwhile.
     async fn run(self) {
-        let mut pass = self.pass().await;
-        while pass.is_urgent {
-            pass = self.pass().await;
+        let mut began = self.node.world.uptime();
+        let mut pass = self.pass(began).await;
+        while pass.is_urgent || pass.has_left_some {
+            if !pass.has_left_some {
+                began = self.node.world.uptime();
+            }
+            pass = self.pass(began).await;
         }
         self.note(None, 0);
         if self.partition.led.is_none() || pass.found > 0 && pass.removed == 0 {
@@ -236,11 +249,10 @@ impl GcTask {
         progress.removed += removed;
     }
 
-    /// Goes through the index once, and collects the garbage of the keys that it names.
-    async fn pass(&self) -> GcPassResult {
+    /// Goes through the index once, and collects the garbage of the keys that it names. That garbage has waited since `pass_began`.
+    async fn pass(&self, pass_began: Duration) -> GcPassResult {
         let (node, index, world) = (&self.node, self.index, &self.node.world);
         let (mut next, mut result) = (Some(self.partition.start.clone()), GcPassResult::default());
-        let pass_began = world.uptime();
         while let Some(start) = next.filter(|_| node.engine.damage().is_none()) {
             let (partition, mut took, mut removed) = (self.partition.clone(), Duration::ZERO, 0);
             let read = async {
@@ -267,10 +279,12 @@ impl GcTask {
                     removed += records;
                     self.note(Some(since).filter(|_| records > 0), records);
                 };
-                collect_garbage(node, (range, *term), &page.keys, is_urgent, &mut on_removed).await;
+                let led = (range, *term);
+                result.has_left_some |=
+                    collect_garbage(node, led, &page.keys, is_urgent, &mut on_removed).await;
             }
             // A few late keys, such as locked ones, are no sign of too many writes.
-            result.is_urgent = is_urgent && removed >= index.busy_records();
+            result.is_urgent |= is_urgent && removed >= index.busy_records();
             result.found += page.keys.len();
             result.removed += removed;
             if removed == 0 && page.keys.len() > index.page_keys() / 2 {
@@ -293,6 +307,8 @@ struct GcPassResult {
     found: usize,
     /// Records.
     removed: u64,
-    /// The garbage of its last page has waited for long.
+    /// The garbage of a page has waited for long.
     is_urgent: bool,
+    /// A key had too much garbage for one pass.
+    has_left_some: bool,
 }

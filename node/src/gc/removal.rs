@@ -19,17 +19,21 @@ const CLEAR_WEIGHT_MIN: usize = 32 << 10;
 /// A range deletion that was not possible is tried again after so many pages.
 const CLEAR_EVERY_PAGES: usize = 32;
 
+/// After so many pages of one value, such as a long list that was trimmed, the other keys have their turn.
+const PAGES_MAX: usize = 64;
+
 /// Removes garbage of these keys of one range, which are in order, and tells `on_removed` the number of records of each step. It stops
-/// early if the range has changed: the next pass finds the rest.
+/// early if the range has changed: the next pass finds the rest. Returns whether it has left garbage of a key that has very much.
 pub(crate) async fn collect_garbage(
     node: &Arc<Node>,
     led: (&RangeDescriptor, u64),
     mut owners: &[Bytes],
     is_urgent: bool,
     on_removed: &mut (dyn FnMut(u64) + Send),
-) {
+) -> bool {
     // The pages that have ended among the elements of the same value.
     let (mut start, mut pages) = (Bytes::new(), 0);
+    let mut has_left_some = false;
     while node.engine.damage().is_none() {
         owners = &owners[owners.partition_point(|it| keys::after_user_key(it) <= start)..];
         if owners.is_empty() {
@@ -45,7 +49,12 @@ pub(crate) async fn collect_garbage(
         }
         let is_same_value = keys::after_version(&page.next) == keys::after_version(&start);
         (start, pages) = (page.next, if is_same_value { pages + 1 } else { 0 });
+        let is_much = pages >= PAGES_MAX && page.removed > 0;
+        if let Some(owner) = keys::user_key_prefix(&start).filter(|_| is_much) {
+            (start, pages, has_left_some) = (keys::after_user_key(owner), 0, true);
+        }
     }
+    has_left_some
 }
 
 async fn remove_page(
@@ -56,7 +65,7 @@ async fn remove_page(
     may_clear: bool,
 ) -> Option<GcPageResult> {
     let mut command = command_for(node.layout(), owners, start, PAGE_RECORDS as u32);
-    if !start.is_empty() {
+    if start > &owners[0] {
         let (id, version, read, from) = (
             range.id,
             range.epoch.version,

@@ -35,8 +35,6 @@ const PASS_PRESSURE: f64 = 0.4;
 /// A pass that has scanned so many items is a better sample than the pass before.
 const SAMPLE_MIN: u64 = 4_000;
 const REPORT_EVERY: Duration = Duration::from_millis(500);
-/// The stores get so much time to count the table's items.
-const COUNT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The counts of the passes over one table.
 #[derive(Default)]
@@ -169,9 +167,9 @@ async fn report(
         };
         let progress = progress.lock();
         let paid = progress.removed - std::mem::replace(&mut reported, progress.removed);
-        balance = match std::mem::replace(&mut last_items, items).zip(items) {
-            Some((before, now)) => balance + now - before,
-            None => balance - paid,
+        balance = match std::mem::replace(&mut last_items, items.clone()).zip(items) {
+            Some((before, now)) if before.1 == now.1 => balance + now.0 - before.0,
+            _ => balance - paid,
         };
         let reading = DebtReading {
             balance,
@@ -182,13 +180,10 @@ async fn report(
     }
 }
 
-/// By the statistics of all stores; `None` = one of them does not answer.
-async fn count_items(ranges: &DynamoBackend, table: &TableRecord) -> Option<u64> {
-    let node = &ranges.node;
-    let asked = TenantReport::of_cluster(node, false);
-    let all = node.world.timeout(COUNT_TIME_MAX, asked).await?;
-    let info = all.tables.get(&table.id).filter(|_| all.missing.is_empty());
-    info.map(|it| it.keys)
+/// The items by the statistics of the stores that answer, and the names of the others. Only counts with the same names can be compared.
+async fn count_items(ranges: &DynamoBackend, table: &TableRecord) -> Option<(u64, Vec<String>)> {
+    let all = TenantReport::of_cluster(&ranges.node, false).await;
+    Some((all.tables.get(&table.id)?.keys, all.missing))
 }
 
 #[cfg(test)]

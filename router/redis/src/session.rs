@@ -256,7 +256,7 @@ impl Session {
         self.login.now_ms = now_ms;
         let checked = found.filter(|_| !self.login.is_free || !self.login.users.are_usable(now_ms));
         let refusal = checked.and_then(|spec| self.refuse(spec, args));
-        if let Some(reply) = refusal.or_else(|| self.queue(found, args)) {
+        if let Some(reply) = refusal.or_else(|| self.queue(found, args, now_ms)) {
             return self.answer_instead(context, reply);
         }
         let Some(mut spec) = found else {
@@ -320,7 +320,7 @@ impl Session {
                 self.end_lap(began_us, args);
                 return self.push_reply(context, reply);
             }
-            Forward | Multi(_) if !spec.is_readonly() => self.count_write(args, now_ms),
+            Forward if !spec.is_readonly() => self.count_write(context.db.number, args, now_ms),
             _ => {}
         }
         let mut command = self.pending(spec, args, self.tracked(context, spec), now_ms);

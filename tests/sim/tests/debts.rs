@@ -58,6 +58,21 @@ fn expired_keys_stay_bounded() {
 }
 
 #[test]
+fn a_transaction_pays_in_the_database_that_it_selects() {
+    debt_stays_bounded(0, 30_000, |n| {
+        let pairs = words(|at| format!(" {{t}}{n}:{at} v"));
+        format!("SELECT 1\nMULTI\nSELECT 0\nMSETEX {RECORDS}{pairs} PX 500\nSELECT 1\nEXEC")
+    });
+}
+
+#[test]
+fn elements_of_a_trimmed_list_stay_bounded() {
+    debt_stays_bounded(0, 30_000, |_| {
+        format!("RPUSH {{t}}{}\nLTRIM {{t}} -1 -1", words(|_| " v".into()))
+    });
+}
+
+#[test]
 fn elements_of_deleted_lists_stay_bounded() {
     debt_stays_bounded(0, 30_000, |n| {
         format!("RPUSH {{t}}{n}{}\nDEL {{t}}{n}", words(|_| " v".into()))

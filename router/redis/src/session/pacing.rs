@@ -6,8 +6,9 @@ use super::Session;
 use bytes::Bytes;
 use rangekv_model_redis::table::spec;
 use rangekv_router::write_pacer::WritePacer;
+use std::sync::atomic::Ordering::Relaxed;
 
-/// Replies wait no longer, because later commands of the pipeline may wait for them, and would time out.
+/// Replies wait no longer while later commands of the pipeline may wait for them, because those would time out.
 const REPLIES_WAIT_MAX_MS: u64 = 1_000;
 
 /// A connection that waits looks so often whether the delay has become shorter.
@@ -35,10 +36,9 @@ impl Pacing {
 }
 
 impl Session {
-    /// Counts a command that may write. Its wait begins with the next [`pump`](Self::pump), so that a pipeline stays one batch.
+    /// Counts a command that may write in database `db`. Its wait begins with the next [`pump`](Self::pump), so that a pipeline stays one batch.
     #[inline]
-    pub(super) fn count_write(&mut self, args: &[Bytes], now_ms: u64) {
-        let db = self.state.db.number;
+    pub(super) fn count_write(&mut self, db: u8, args: &[Bytes], now_ms: u64) {
         let delay_ns = self.frontend.node.write_delay_ns(db);
         if delay_ns > 0 && !spec::only_reads(args) {
             let bytes = args.iter().map(|it| it.len() + size_of::<Bytes>()).sum();
@@ -57,7 +57,16 @@ impl Session {
         let due_ms = it
             .waits_until_ms(now_ms)
             .map(|it| it.min(now_ms + CHECK_EVERY_MS));
-        self.pacing.holds_replies = due_ms.is_some() && now_ms < written_ms + REPLIES_WAIT_MAX_MS;
-        self.pacing.due_ms = due_ms;
+        self.pacing.holds_replies = due_ms.is_some()
+            && (now_ms < written_ms + REPLIES_WAIT_MAX_MS || !self.may_wait_for_replies());
+        if std::mem::replace(&mut self.pacing.due_ms, due_ms).is_some() != due_ms.is_some() {
+            self.client.gauges.is_paced.store(due_ms.is_some(), Relaxed);
+        }
+    }
+
+    /// Whether a command may need the replies before it to have left.
+    fn may_wait_for_replies(&self) -> bool {
+        let pipeline = &self.pipeline;
+        pipeline.next_waiting().is_some() || pipeline.holder_from(pipeline.first()).is_some()
     }
 }

@@ -160,6 +160,8 @@ pub(crate) struct ClientGauges {
     pub is_paused: AtomicBool,
     /// Commands wait because of the user's limit. Such a client is not idle.
     pub is_throttled: AtomicBool,
+    /// It waits for flow control.
+    pub is_paced: AtomicBool,
 }
 
 const RUNS: u8 = 0;
@@ -428,7 +430,8 @@ impl ClientRegistry {
     /// stay, as in Redis.
     pub(crate) fn end_idle(&self, now_ms: u64, idle_ms_max: u64) {
         for client in self.all() {
-            let waits = client.is_blocked() || client.gauges.is_throttled.load(Relaxed);
+            let is_delayed = [&client.gauges.is_throttled, &client.gauges.is_paced];
+            let waits = client.is_blocked() || is_delayed.iter().any(|it| it.load(Relaxed));
             if client.idle_ms(now_ms) > idle_ms_max && !waits && client.is_a(ClientType::Normal) {
                 client.control.hang_up();
             }

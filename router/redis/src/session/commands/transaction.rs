@@ -228,6 +228,7 @@ impl Session {
         &mut self,
         found: Option<&'static CommandSpec>,
         args: &mut Vec<Bytes>,
+        now_ms: u64,
     ) -> Option<Bytes> {
         // This applies outside a transaction, too.
         if found.is_some_and(|spec| {
@@ -269,7 +270,11 @@ impl Session {
             let db = selected(self.state.db.layout, args);
             transaction.selected = db.map(|it| it.number).or(transaction.selected);
             transaction.has_search |= spec.group == CommandGroup::Search;
-            transaction.queued.push((spec, std::mem::take(args)));
+            let db = transaction.selected.unwrap_or(self.state.db.number);
+            if spec.action == RouterAction::Forward && !spec.is_readonly() {
+                self.count_write(db, args, now_ms);
+            }
+            self.transaction.queued.push((spec, std::mem::take(args)));
         }
         Some(reply::simple("QUEUED"))
     }

@@ -32,6 +32,11 @@ pub async fn answer(
     if let CtlCommand::NodeChecksum { .. } = command {
         caller.require(Role::Store, "ctl NodeChecksum")?;
     }
+    if let CtlCommand::NodeCursor { request } = &command {
+        caller.require(Role::Store, "ctl NodeCursor")?;
+        let reply = rangekv_runtime::search::answer_cursor(node, request);
+        return Ok(reply.map(|it| serde_json::Value::from(it).to_string()));
+    }
     let follows = matches!(command, CtlCommand::RangeCheck { again: true, .. });
     if follows {
         // The audit log has the command that began the check.

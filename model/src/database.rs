@@ -252,6 +252,15 @@ impl DatabaseSet {
     pub fn iter(self) -> impl Iterator<Item = u8> {
         (0..=u8::MAX).filter(move |number| self.contains(*number))
     }
+
+    /// The databases that have a part of `[start, end)`; `end` empty = unbounded.
+    pub fn touched_by(start: &[u8], end: &[u8]) -> DatabaseSet {
+        let is_touched = |number: &u8| {
+            let span = Database::new(*number).span();
+            *start < span.end[..] && (end.is_empty() || span.start[..] < *end)
+        };
+        (0..=u8::MAX).filter(is_touched).collect()
+    }
 }
 
 impl FromIterator<u8> for DatabaseSet {

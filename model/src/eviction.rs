@@ -15,6 +15,9 @@ pub trait KeyAccessStatistics: Send + Sync {
 
     /// The databases whose writes are refused for `maxmemory`.
     fn full_databases(&self) -> DatabaseSet;
+
+    /// Notes that a rename is about to write so many bytes at this record key. As many will become garbage.
+    fn note_rename(&self, key: &[u8], copied_bytes: u64);
 }
 
 impl std::fmt::Debug for dyn KeyAccessStatistics + '_ {

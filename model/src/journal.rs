@@ -32,8 +32,13 @@ pub trait JournalSource: Send + Sync {
     /// held its lease, and no lock key was locked or half written at the start.
     fn read_under_lease(&self, range: RangeId, read: &mut dyn FnMut(&Bounds)) -> bool;
 
-    /// Begins a journal. `None` if the store has no replica with exactly these bounds.
-    fn open(&self, bounds: &Bounds, filter: JournalFilter) -> Option<Box<dyn WrittenKeysJournal>>;
+    /// Begins a journal of the keys in `span`, which is a part of `bounds`. `None` if the store has no replica with exactly these bounds.
+    fn open(
+        &self,
+        bounds: &Bounds,
+        span: Bounds,
+        filter: JournalFilter,
+    ) -> Option<Box<dyn WrittenKeysJournal>>;
 }
 
 /// The keys of a range that were written since an index last read them. It ends when it is dropped.

@@ -117,6 +117,9 @@ pub trait StatisticsView: View {
     /// next sum begins at its end.
     fn sum(&self, start: &Bytes, end: &Bytes, sum: RecordCountsQuery<'_>) -> (Bytes, Bytes);
 
+    /// Visits each bucket that `[start, end)` touches, with its prefix and its counts. These may be estimates. It reads no record.
+    fn estimates(&self, start: &Bytes, end: &Bytes, visit: &mut dyn FnMut(&[u8], RecordCounts));
+
     /// The keys of `[start, end)` that may be [due](RecordSummary::due_ms) at `now_ms`; `None` = there are more than `keys_max`. Keys in
     /// a bucket that only a scan can count may be missing.
     fn due_keys(

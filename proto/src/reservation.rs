@@ -83,6 +83,11 @@ impl Reservation {
         self.add(bytes.saturating_sub(self.bytes.load(Ordering::Relaxed)))
     }
 
+    /// The bytes that it has reserved.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
     /// Gives all bytes back.
     pub fn release(&self) {
         let bytes = self.bytes.swap(0, Ordering::Relaxed);

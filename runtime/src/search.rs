@@ -3,12 +3,17 @@
 use super::fair_share::WorkOwner;
 use super::running_node::RunningNode;
 use crate::clock;
+use base64::prelude::{Engine, BASE64_STANDARD};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message;
 use rangekv_backup::closed_scopes::ClosedScopes;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_search::{SearchModel, StoreIndexes};
+use rangekv_node::admin::failure::AdminError;
+use rangekv_node::admin::wire::CtlCommand;
+use rangekv_node::admin::ClusterAdmin;
 use rangekv_node::client::{Client, RouteTarget};
 use rangekv_node::flow_control::kinds::SEARCH_INDEX;
 use rangekv_node::flow_control::{DebtReading, Tenant};
@@ -17,7 +22,7 @@ use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{RangeId, StoreId, UserNameHash};
 use rangekv_router::client::ClusterClient;
 use rangekv_router_redis::session::router_error;
-use rangekv_router_search::{follow_catalogs, SearchCoordinator, SearchNode};
+use rangekv_router_search::{follow_catalogs, CursorRequest, SearchCoordinator, SearchNode};
 use rangekv_store::engine::rocks::threads::lower_priority;
 use rangekv_store::journal::StoreJournals;
 use std::collections::BTreeMap;
@@ -124,6 +129,23 @@ pub async fn answer(
         Some(ended) => ended.unwrap_or_else(|error| router_error(&error)),
         None => reply::error("ERR the client has closed its connection"),
     }
+}
+
+/// Answers another node's [`CtlCommand::NodeCursor`].
+pub fn answer_cursor(node: &RunningNode, request: &str) -> Result<String, AdminError> {
+    let request = CursorRequest::decode(decode(request)?);
+    let request = request.map_err(|why| AdminError::Invalid(why.to_string()))?;
+    let answer = || {
+        node.search
+            .coordinator
+            .answer_cursor(&request, clock::now_ms())
+    };
+    Ok(BASE64_STANDARD.encode(tokio::task::block_in_place(answer)))
+}
+
+fn decode(base64: &str) -> Result<Bytes, AdminError> {
+    let decoded = BASE64_STANDARD.decode(base64).map(Bytes::from);
+    decoded.map_err(|why| AdminError::Invalid(why.to_string()))
 }
 
 /// Keeps shards and cursors for as long as the process lives. Its threads start with the first index.
@@ -250,5 +272,27 @@ impl SearchNode for SearchContext<'_> {
 
     fn now_ms(&self) -> u64 {
         clock::now_ms()
+    }
+
+    fn store(&self) -> StoreId {
+        self.node.identity.store_id()
+    }
+
+    fn user(&self) -> UserNameHash {
+        self.owner.user
+    }
+
+    async fn pass_on(&self, request: &CursorRequest) -> Option<Bytes> {
+        let mut others = self.node.book.others(self.store()).into_iter();
+        let store = others.find(|it| request.is_for(*it) && !request.is_for(self.store()))?;
+        let request = BASE64_STANDARD.encode(request.encode_to_vec());
+        let asked =
+            ClusterAdmin::of(self.node).ask_store(store, CtlCommand::NodeCursor { request });
+        let reply = asked.await.and_then(|it: String| decode(&it));
+        Some(reply.unwrap_or_else(|why| {
+            reply::error(&format!(
+                "ERR the node of this cursor does not answer, and a page may be lost: {why}"
+            ))
+        }))
     }
 }

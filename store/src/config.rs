@@ -83,7 +83,7 @@ impl Config {
             evaluation_steps_max: 4_000,
             chunk_records_max: 1_000,
             chunk_bytes_max: 256 << 10,
-            clear_records_min: 100,
+            clear_records_min: 1_000,
             entry_bytes_max: 1 << 20,
             outcome_bytes_max: 1 << 20,
             log_keep_bytes: 2 << 20,

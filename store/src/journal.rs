@@ -164,10 +164,15 @@ impl JournalSource for StoreJournals {
         })
     }
 
-    fn open(&self, bounds: &Bounds, filter: JournalFilter) -> Option<Box<dyn WrittenKeysJournal>> {
+    fn open(
+        &self,
+        bounds: &Bounds,
+        span: Bounds,
+        filter: JournalFilter,
+    ) -> Option<Box<dyn WrittenKeysJournal>> {
         let range = self.range_with(bounds)?;
         let entry = OpenKeyJournal {
-            span: meta::spans(&range).data,
+            span,
             filter,
             lock_keys: BTreeMap::new(),
             bytes: 0,

@@ -10,13 +10,15 @@
 //! conflicts. Forgetting a lock key has the same effect, since a lock key that is not found counts as written.
 
 use crate::bugs::{self, Bug};
+use crate::tenants::{tenant_of, Tenant, TenantSet};
 use bytes::Bytes;
 use rangekv_model::eval::WatchTracker;
 use rangekv_proto::RangeId;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// Lock keys that are certainly remembered. Up to twice as many may be, about 2 MiB.
-const LOCK_KEYS: usize = 1 << 15;
+/// The most lock keys that are remembered, about 3 MiB. Beyond that, the tenant with the most loses the older half of its own.
+const LOCK_KEYS: usize = 1 << 16;
 
 /// A leader's record of the last write to each watched key.
 #[derive(Clone, Debug, Default)]
@@ -25,10 +27,17 @@ pub struct WatchTable {
     evaluation: u64,
     /// A time in milliseconds, and the number of the first evaluation that had it.
     first_at: (u64, u64),
-    /// Hashes of watched lock keys, and the number of the evaluation that last wrote each, or began to watch it.
-    young: BTreeMap<u64, u64>,
-    /// The previous `young`, from when it was full.
-    old: BTreeMap<u64, u64>,
+    /// By their hashes. Slow evaluations share them.
+    watched: Arc<BTreeMap<u64, WatchedKey>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct WatchedKey {
+    tenant: Tenant,
+    /// The number of the evaluation that last wrote it, or began to watch it.
+    written: u64,
+    /// The number of the evaluation that last watched it.
+    watched: u64,
 }
 
 impl WatchTable {
@@ -55,41 +64,58 @@ impl WatchTable {
 
     /// Whether no lock key is remembered. Then [`end`](Self::end) need not know the written lock keys.
     pub fn is_empty(&self) -> bool {
-        self.young.is_empty() && self.old.is_empty()
+        self.watched.is_empty()
     }
 
-    /// The evaluation may have written any lock key: all count as written.
-    pub fn forget(&mut self) {
-        self.young.clear();
-        self.old.clear();
+    /// The evaluation may have written any lock key of these tenants: all of those count as written.
+    pub fn forget(&mut self, tenants: &TenantSet) {
+        Arc::make_mut(&mut self.watched).retain(|_, it| !tenants.contains(it.tenant));
     }
 
     /// Notes the hashes of the lock keys that the evaluation wrote, and the lock keys that it began to watch.
     pub fn end(&mut self, written: impl Iterator<Item = u64>, watched: Vec<Bytes>) {
+        let now = self.evaluation;
         if !self.is_empty() {
             for lock_key in written {
-                for known in [&mut self.young, &mut self.old] {
-                    if let Some(last) = known.get_mut(&lock_key) {
-                        *last = self.evaluation;
-                    }
+                if self.watched.contains_key(&lock_key) {
+                    let entry = Arc::make_mut(&mut self.watched).entry(lock_key);
+                    entry.and_modify(|it| it.written = now);
                 }
             }
         }
         for lock_key in watched {
-            let lock_key = hash(&lock_key);
-            let last = self.last(lock_key).unwrap_or(self.evaluation);
-            if self.young.len() >= LOCK_KEYS && !self.young.contains_key(&lock_key) {
-                self.old = std::mem::take(&mut self.young);
+            let (tenant, hash) = (tenant_of(&lock_key), hash(&lock_key));
+            let known = self.watched.get(&hash).filter(|it| it.tenant == tenant);
+            let entry = WatchedKey {
+                tenant,
+                written: known.map_or(now, |it| it.written),
+                watched: now,
+            };
+            Arc::make_mut(&mut self.watched).insert(hash, entry);
+            if self.watched.len() > LOCK_KEYS {
+                self.shrink();
             }
-            self.young.insert(lock_key, last);
         }
     }
 
+    fn shrink(&mut self) {
+        let mut by_tenant = BTreeMap::<Tenant, Vec<(u64, u64)>>::new();
+        for (hash, it) in &*self.watched {
+            let own = by_tenant.entry(it.tenant).or_default();
+            own.push((it.watched, *hash));
+        }
+        let largest = by_tenant.into_values().max_by_key(Vec::len);
+        let (mut largest, all) = (
+            largest.unwrap_or_default(),
+            Arc::make_mut(&mut self.watched),
+        );
+        let half = largest.len() / 2;
+        let (older, ..) = largest.select_nth_unstable(half);
+        older.iter().for_each(|(_, hash)| _ = all.remove(hash));
+    }
+
     fn last(&self, lock_key: u64) -> Option<u64> {
-        self.young
-            .get(&lock_key)
-            .or(self.old.get(&lock_key))
-            .copied()
+        self.watched.get(&lock_key).map(|it| it.written)
     }
 }
 
@@ -141,6 +167,7 @@ pub(crate) fn hash(lock_key: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rangekv_model::database::Database;
 
     struct Leader {
         memory: WatchTable,
@@ -205,25 +232,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_counts_as_written() {
-        let mut leader = leader();
-        let first = leader.evaluate(&[], &["a"]);
-        let watch_many = |leader: &mut Leader| {
-            for n in 0..LOCK_KEYS {
-                leader.evaluate(&[], &[&format!("{n}/")]);
-            }
-        };
-        watch_many(&mut leader);
-        assert!(leader.unchanged("a", &first), "among the old ones");
-        leader.evaluate(&["a"], &[]);
-        assert!(!leader.unchanged("a", &first));
-        let second = leader.evaluate(&[], &["a"]);
-        leader.memory.old.clear();
-        assert!(leader.unchanged("a", &second), "young again");
-        leader.memory.young.clear();
-        assert!(!leader.unchanged("a", &second));
-        leader.evaluate(&[], &["a"]);
-        assert!(!leader.unchanged("a", &second), "watched anew");
-        assert!(leader.memory.young.len() <= LOCK_KEYS && leader.memory.old.len() <= LOCK_KEYS);
+    fn a_tenant_makes_the_leader_forget_only_its_own_keys() {
+        let key = |db, name: usize| format!("{}{name}", ["a", " A\0\0"][db]);
+        let (mut leader, other) = (leader(), key(0, 0));
+        assert_eq!(tenant_of(key(1, 0).as_bytes()), Some(4));
+        let first = leader.evaluate(&[], &[&other, &key(1, 0), &key(1, 1)]);
+        for name in 2..LOCK_KEYS {
+            leader.evaluate(&[], &[&key(1, name), &key(1, 1)]);
+        }
+        assert!(leader.memory.watched.len() < LOCK_KEYS);
+        assert!(!leader.unchanged(&key(1, 0), &first), "the oldest one");
+        assert!(leader.unchanged(&key(1, 1), &first), "watched again");
+        leader.evaluate(&[], &[&key(1, 0)]);
+        assert!(!leader.unchanged(&key(1, 0), &first), "watched anew");
+
+        let (mut flushed, span) = (TenantSet::default(), Database::new(4).span());
+        flushed.add_span(&(span.start, span.end));
+        leader.memory.forget(&flushed);
+        assert!(!leader.unchanged(&key(1, 1), &first) && leader.unchanged(&other, &first));
     }
 }

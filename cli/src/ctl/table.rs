@@ -40,6 +40,7 @@ pub fn render(
         CtlCommand::NodeReport { .. }
         | CtlCommand::NodeClients
         | CtlCommand::NodeTenants
+        | CtlCommand::NodeCursor { .. }
         | CtlCommand::NodeKeys { .. }
         | CtlCommand::NodeHistory
         | CtlCommand::NodeJob { .. }

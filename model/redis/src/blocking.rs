@@ -91,11 +91,15 @@ pub fn pops(spec: &CommandSpec) -> bool {
         )
 }
 
+/// Whether the command moves an element from its first key to its second.
+pub fn moves(spec: &CommandSpec) -> bool {
+    use CrossRangePlan::{MoveElement, MoveLastElement};
+    matches!(spec.plan, MoveElement | MoveLastElement)
+}
+
 /// The record keys whose writes may give a blocking command something.
 pub fn sources(spec: &CommandSpec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
-    use CrossRangePlan::{MoveElement, MoveLastElement};
-    let moves = matches!(spec.plan, MoveElement | MoveLastElement);
-    let keys = spec::keys(spec, args).take(if moves { 1 } else { usize::MAX });
+    let keys = spec::keys(spec, args).take(if moves(spec) { 1 } else { usize::MAX });
     keys.map(|index| keys::record_key(db, &args[index]))
         .collect()
 }

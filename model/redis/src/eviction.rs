@@ -93,6 +93,20 @@ fn is_refused(full: DatabaseSet, db: Database, spec: &CommandSpec, args: &[Bytes
     destination.is_some_and(|(_, to)| is_full(to) && (grows || !is_full(db)))
 }
 
+/// Runs `copy`, which writes the value of a renamed key at `key`. Its bytes don't count for `maxmemory` while the old ones do.
+pub(crate) fn renaming(
+    call: &mut CommandCall,
+    key: &[u8],
+    copy: impl FnOnce(&mut CommandCall) -> CommandResult<()>,
+) -> CommandResult<()> {
+    let before = call.txn.size().1;
+    copy(call)?;
+    if let Some(cache) = call.context.cache {
+        cache.note_rename(key, (call.txn.size().1 - before) as u64);
+    }
+    Ok(())
+}
+
 /// Notes an access to the key with this record key.
 #[inline]
 pub(crate) fn touch(context: &EvalContext<'_>, key: &[u8], writes: bool) {

@@ -33,14 +33,13 @@
 //!      Only this leader knows, in memory, what was written since. Any other leader refuses, and so
 //!      does the same one after a split or merge. A digest of the value would not be enough: a
 //!      value that changed and changed back may have been read in between.
-//!   2. Every record that an evaluation writes or removes counts, including elements of collections
-//!      and garbage. As in Redis, it counts even if its value stays the same. So `DEL` followed by
+//!   2. Every record that an evaluation writes or removes counts, including elements of collections,
+//!      but not garbage. As in Redis, it counts even if its value stays the same. So `DEL` followed by
 //!      a new value is a conflict, and so is a write of the same connection before `MULTI`.
 //!   3. `WATCH` removes an expired record as part of its own evaluation. So an expired record that
 //!      `EXEC` meets has expired after the `WATCH`. That is a conflict, and `EXEC` removes the record too.
-//! - False conflicts are possible: after a change of leader, a split or a merge, when a leader has
-//!   too many keys to remember, when garbage below the key was collected, or while a large value arrives
-//!   for the key. A real conflict is never missed.
+//! - False conflicts are possible: after a change of leader, a split or a merge, after a large flush
+//!   of the key's database, or when a leader has too many keys of that database to remember. A real conflict is never missed.
 //!
 //! [`WatchTracker`]: rangekv_model::eval::WatchTracker
 

@@ -187,10 +187,11 @@ fn positive_terms(query: &Query) -> Vec<&Term> {
     let (mut left, mut found) = (vec![&query.root], Vec::new());
     while let Some(node) = left.pop() {
         match node {
-            QueryNode::And(children) | QueryNode::Or(children) => left.extend(children),
+            QueryNode::And(children)
+            | QueryNode::Or(children)
+            | QueryNode::Near { children, .. } => left.extend(children),
             QueryNode::Optional(child) | QueryNode::Weighted(_, child) => left.push(child.as_ref()),
             QueryNode::Term(term) => found.push(&query.terms[*term]),
-            QueryNode::Near { terms, .. } => found.extend(terms.iter().map(|it| &query.terms[*it])),
             _ => {}
         }
     }

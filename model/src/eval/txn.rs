@@ -65,6 +65,7 @@ pub struct Txn<'a> {
     watched: Vec<Bytes>,
     needs_leader: bool,
     handed_back: bool,
+    has_hidden_elements: bool,
     refused: bool,
     seeds: u32,
     lookups: Cell<KeyLookupCounts>,
@@ -99,6 +100,7 @@ impl<'a> Txn<'a> {
             watched: Vec::new(),
             needs_leader: false,
             handed_back: false,
+            has_hidden_elements: false,
             refused: false,
             seeds: 1,
             lookups: Cell::default(),
@@ -361,6 +363,17 @@ impl<'a> Txn<'a> {
         self.needs_leader |= self.watches.is_none();
         self.watches
             .is_some_and(|watches| watches.unchanged(lock_key, stamp))
+    }
+
+    /// Says that no command can see the element records which this evaluation writes or removes, such as garbage. Only its writes to
+    /// metadata records then count for those who [watch](Self::watch).
+    pub fn hide_elements(&mut self) {
+        self.has_hidden_elements = true;
+    }
+
+    /// See [`hide_elements`](Self::hide_elements).
+    pub fn has_hidden_elements(&self) -> bool {
+        self.has_hidden_elements
     }
 
     /// Takes the lock keys to remember from now on.

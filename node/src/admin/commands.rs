@@ -43,6 +43,7 @@ pub async fn carry_out(
         Ctl::NodeKeys { largest } => encode(Ok(hot_keys::of_node(node, largest).await)),
         Ctl::Clients => encode(Ok(clients::of_cluster(node, may_read_keys).await)),
         Ctl::NodeClients => encode(Ok(clients::of_node(node))),
+        Ctl::NodeCursor { .. } => Err(AdminError::Invalid("only a process has cursors".into())),
         Ctl::NodeHistory => encode(Ok(&*node.activity.history.lock())),
         Ctl::NodeColumns { after_ms } => encode(Ok(node.activity.columns(after_ms))),
         Ctl::StoreList => encode(cluster.stores().await),

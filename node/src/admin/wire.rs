@@ -48,6 +48,8 @@ pub enum CtlCommand {
     NodeClients,
     /// for its part of `DatabaseList`,
     NodeTenants,
+    /// for the reply to an `FT.CURSOR`, both in base64,
+    NodeCursor { request: String },
     /// for its whole history,
     NodeHistory,
     /// and for its own columns that began after this time.
@@ -231,6 +233,7 @@ impl CtlCommand {
             | Self::Clients
             | Self::NodeClients
             | Self::NodeTenants
+            | Self::NodeCursor { .. }
             | Self::DatabaseList
             | Self::NodeHistory
             | Self::NodeColumns { .. }

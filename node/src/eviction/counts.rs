@@ -1,18 +1,19 @@
 //! Counts the bytes of each bounded database in the ranges that this store leads.
 //!
 //! A count is the size of a snapshot by the store's statistics, plus all changes since. For a change, the worker reads the record that it
-//! replaces. It reads nothing for a database without a bound.
+//! replaces. It reads nothing for a database without a bound. When a span is cleared, only its databases are measured again.
 
+use super::renames::RecentRenames;
 use super::victims::ClockHand;
 use crate::Node;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::eval::continue_if;
 use rangekv_model::statistics::RecordCountsQuery;
-use rangekv_model_redis::layout::keys::{self, DatabaseLayout, DatabaseSet};
+use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout, DatabaseSet};
 use rangekv_proto::internal::RangeUsage;
 use rangekv_proto::RangeDescriptor;
-use rangekv_store::engine::{StateEngine, WriteBatch};
+use rangekv_store::engine::{Snapshot, StateEngine, WriteBatch};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::sync::Arc;
@@ -37,8 +38,13 @@ pub(super) struct RangeByteCount {
     /// For each database of the layout.
     bytes: Vec<AtomicI64>,
     is_measured: AtomicBool,
-    /// A part of the span was cleared, or the count is no longer kept.
+    /// The databases to measure. Their counts may be too high until then.
+    outdated: Mutex<DatabaseSet>,
+    /// Held while databases are measured.
+    measuring: Arc<futures::lock::Mutex<()>>,
+    /// The count is no longer kept.
     is_lost: AtomicBool,
+    pub renames: Mutex<RecentRenames>,
     /// By database.
     pub hands: Mutex<BTreeMap<u8, ClockHand>>,
 }
@@ -54,7 +60,7 @@ impl RangeByteCount {
         let (start, end) = rangekv_store::meta::spans(&range).data;
         let all = keys::all_databases();
         let span = (start.max(all.start), end.min(all.end));
-        let (is_measured, is_lost, hands) = Default::default();
+        let (is_measured, measuring, is_lost, renames, hands) = Default::default();
         (span.0 < span.1).then(|| {
             Arc::new(RangeByteCount {
                 range,
@@ -64,7 +70,10 @@ impl RangeByteCount {
                 databases,
                 bytes: layout.databases().map(|_| AtomicI64::new(0)).collect(),
                 is_measured,
+                outdated: Mutex::new(databases),
+                measuring,
                 is_lost,
+                renames,
                 hands,
             })
         })
@@ -74,9 +83,10 @@ impl RangeByteCount {
         self.bytes[usize::from(db)].load(SeqCst).max(0) as u64
     }
 
-    /// The databases with records here, and their bytes.
+    /// The databases with records here, and the bytes that count for their bounds.
     pub fn used(&self) -> impl Iterator<Item = (u8, u64)> + '_ {
-        let all = (0..=self.layout.last()).map(|db| (db, self.bytes(db)));
+        let counted = |db| (db, self.renames.lock().without_copies(db, self.bytes(db)));
+        let all = (0..=self.layout.last()).map(counted);
         all.filter(|it| it.1 > 0)
     }
 
@@ -95,22 +105,36 @@ impl RangeByteCount {
         }
     }
 
-    /// Adds the statistics of a snapshot, and scans what they lack. Blocks.
-    fn measure(&self, snapshot: &rangekv_store::engine::Snapshot) {
-        let (mut start, end) = self.span.clone();
+    /// The outdated databases, and their counts now. They are no longer outdated afterwards.
+    fn take_outdated(&self) -> BTreeMap<u8, i64> {
+        let outdated = std::mem::take(&mut *self.outdated.lock());
+        let counts = (0..=u8::MAX).zip(&self.bytes);
+        let counts =
+            counts.filter(|(db, _)| outdated.contains(*db) && self.databases.contains(*db));
+        counts.map(|(db, it)| (db, it.load(SeqCst))).collect()
+    }
+
+    /// Corrects the counts of some databases, which were `counted` at the time of the snapshot. It sums up the snapshot's statistics,
+    /// and scans what they lack. Blocks.
+    fn measure(&self, snapshot: &Snapshot, counted: BTreeMap<u8, i64>) {
         let statistics = snapshot.statistics().expect("a node's engine has them");
-        while start < end && !self.is_lost.load(SeqCst) {
-            let sum = RecordCountsQuery {
-                wants: &|bucket| self.counter(bucket).is_some(),
-                may_read: &mut || true,
-                add: &mut |bucket, it| self.add(bucket, || it.bytes),
-            };
-            let rest;
-            (rest, start) = statistics.sum(&start, &end, sum);
-            snapshot.scan(&rest, &start, &mut |key, record| {
-                self.add(key, || (key.len() + record.len()) as i64);
-                continue_if(!self.is_lost.load(SeqCst))
-            });
+        for (db, counted_bytes) in counted {
+            let (own, (start, end), mut bytes) = (Database::new(db).span(), self.span.clone(), 0);
+            let (mut start, end) = (start.max(own.start), end.min(own.end));
+            while start < end && !self.is_lost.load(SeqCst) {
+                let sum = RecordCountsQuery {
+                    wants: &|bucket| Database::new(db).contains(bucket),
+                    may_read: &mut || true,
+                    add: &mut |_, it| bytes += it.bytes,
+                };
+                let rest;
+                (rest, start) = statistics.sum(&start, &end, sum);
+                snapshot.scan(&rest, &start, &mut |key, record| {
+                    bytes += (key.len() + record.len()) as i64;
+                    continue_if(!self.is_lost.load(SeqCst))
+                });
+            }
+            self.bytes[usize::from(db)].fetch_add(bytes - counted_bytes, SeqCst);
         }
         self.is_measured.store(true, SeqCst);
     }
@@ -152,21 +176,17 @@ impl RangeByteCounts {
         let mut led = node.led_data();
         led.retain(|_| !databases.is_empty());
         let count = |(range, term)| RangeByteCount::new(range, term, layout, databases);
-        let (mut all, mut new) = (Vec::new(), Vec::new());
-        for count in led.into_iter().filter_map(count) {
-            let kept = old.remove(&identity(&count));
-            if let Some(lost) = kept
-                .as_ref()
-                .filter(|it| it.is_lost.load(SeqCst) && it.layout == layout)
-            {
-                // Each huge value that is deleted ends a count, and must not send the hands back to their start.
-                *count.hands.lock() = lost.hands.lock().clone();
-            }
-            let kept = kept.filter(|it| !it.is_lost.load(SeqCst));
-            new.extend(kept.is_none().then(|| count.clone()));
-            all.push(kept.unwrap_or(count));
-        }
-        if old.is_empty() && new.is_empty() {
+        let mut keep = |new: Arc<RangeByteCount>| {
+            let kept = old.remove(&identity(&new));
+            kept.filter(|it| !it.is_lost.load(SeqCst)).unwrap_or(new)
+        };
+        let mut all = Vec::from_iter(led.into_iter().filter_map(count).map(&mut keep));
+        let outdated = all
+            .iter()
+            .filter(|it| it.outdated.lock().overlaps(databases));
+        let due = outdated.filter_map(|it| Some((it.clone(), it.measuring.try_lock_owned()?)));
+        let due = Vec::from_iter(due);
+        if old.is_empty() && due.is_empty() {
             return true;
         }
         old.values().for_each(|it| it.is_lost.store(true, SeqCst));
@@ -176,15 +196,51 @@ impl RangeByteCounts {
         let replace = move || {
             let mut counts = this.eviction.counts.0.try_write_for(LOCK_TIME_MAX)?;
             *counts = all;
-            Some(this.engine.snapshot())
+            let due = due.into_iter().map(|it| (it.0.take_outdated(), it));
+            Some((this.engine.snapshot(), Vec::from_iter(due)))
         };
-        if let Ok(Some(snapshot)) = node.world.blocking(replace).await {
+        if let Ok(Some((snapshot, due))) = node.world.blocking(replace).await {
             node.world.spawn_blocking(Box::new(move || {
-                new.iter().for_each(|it| it.measure(&snapshot))
+                for (counted, (count, _measuring)) in due {
+                    count.measure(&snapshot, counted);
+                }
             }));
             return true;
         }
         false
+    }
+
+    /// See [`RecentRenames::note`].
+    pub fn note_rename(&self, db: u8, key: &[u8], copied_bytes: u64, now_ms: u64) {
+        let counts = self.0.read_recursive();
+        let count = counts.get(counts.partition_point(|it| it.span.1 <= *key));
+        if let Some(count) = count.filter(|it| it.span.0 <= *key && it.counter(key).is_some()) {
+            let counted = (db, count.bytes(db));
+            count
+                .renames
+                .lock()
+                .note(counted, key, copied_bytes, now_ms);
+        }
+    }
+
+    /// See [`RecentRenames::expire`]. The old value may lie in another range, of which this store probably has a replica too.
+    pub async fn expire_renames(&self, node: &Arc<Node>) {
+        let mut counts = self.measured();
+        counts.retain(|it| !it.renames.lock().is_empty());
+        for count in counts {
+            let this = node.clone();
+            let expire = move || {
+                let has_garbage = |db| {
+                    let span = Database::new(db).span();
+                    let first = this.statistics.first_garbage(&span.start);
+                    first.is_some_and(|it| it < span.end)
+                };
+                let now_ms = this.world.now_ms();
+                count.renames.lock().expire(now_ms, has_garbage);
+            };
+            // It fails only if the process is ending.
+            _ = node.world.blocking(expire).await;
+        }
     }
 
     /// Writes a batch, and counts its changes.
@@ -195,7 +251,10 @@ impl RangeByteCounts {
                 let cleared = counts
                     .iter()
                     .filter(|it| it.span.0 < *end && *start < it.span.1);
-                cleared.for_each(|it| it.is_lost.store(true, SeqCst));
+                for count in cleared {
+                    let outdated = &mut *count.outdated.lock();
+                    *outdated = outdated.union(DatabaseSet::touched_by(start, end));
+                }
             }
             // The last write of a key counts.
             for (key, value) in

@@ -11,6 +11,7 @@ mod access_statistics;
 mod counts;
 mod evictor;
 mod histogram;
+mod renames;
 mod usage;
 mod victims;
 
@@ -364,6 +365,14 @@ impl KeyAccessStatistics for EvictionState {
     fn full_databases(&self) -> DatabaseSet {
         self.full.load()
     }
+
+    fn note_rename(&self, key: &[u8], copied_bytes: u64) {
+        let node = self.node.get().and_then(Weak::upgrade);
+        if let Some((node, (_, db))) = node.zip(keys::slot_and_database(key)) {
+            self.counts
+                .note_rename(db.number, key, copied_bytes, node.world.now_ms());
+        }
+    }
 }
 
 impl WriteObserver for EvictionState {
@@ -408,6 +417,7 @@ async fn keep_reporting(node: Arc<Node>) {
             changed.await;
             continue;
         }
+        eviction.counts.expire_renames(&node).await;
         if eviction.is_report_due(world.now_ms()) {
             eviction.report(&node);
         }

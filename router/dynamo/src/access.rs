@@ -4,7 +4,8 @@
 //! - Whatever no grant allows is denied. A request whose table is unclear needs a grant for all tables.
 //! - The check comes before the catalog is read. So a denial does not tell whether the table exists.
 //! - A batch of items or a transaction is denied as a whole. Only the statements of a PartiQL batch are denied one by one.
-//! - A restore needs its action on both tables: whoever may read the new one can read the old one.
+//! - A restore needs its action on both tables: whoever may read the new one can read the old one. So does the import of an export, unless the
+//!   key may scan the exported table.
 
 use super::api::{backups, transfers};
 use super::error::{DynamoError, Exception, Result};
@@ -100,14 +101,18 @@ impl fmt::Display for Grant {
 
 impl Grant {
     fn allows(&self, action: &str, table: &str, index: Option<&str>) -> bool {
-        let fits = |pattern: &str, name: &str| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == pattern,
-        };
         let fits_index = |pattern: &str| index.is_some_and(|index| fits(pattern, index));
         self.actions.contains(&action)
             && fits(&self.table, table)
             && self.index.as_deref().is_none_or(fits_index)
+    }
+}
+
+/// Whether the name of a table or an index matches a grant's pattern.
+pub fn fits(pattern: &str, name: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
     }
 }
 
@@ -190,6 +195,16 @@ impl RequestPermissions {
             }
             _ => check(operation, table_of(operation, request)?.as_deref(), None),
         }
+    }
+
+    /// The patterns of the tables whose exports the key may import.
+    pub(super) fn importable_tables(&self) -> Vec<String> {
+        let may_read = |it: &&Grant| {
+            let allows = |action| it.allows(action, it.table.trim_end_matches('*'), None);
+            allows("ImportTable") || allows("Scan")
+        };
+        let grants = self.grants.iter().filter(may_read);
+        grants.map(|it| it.table.clone()).collect()
     }
 
     /// Whether a grant allows `action` on a table, or on one of its indexes.

@@ -2,12 +2,14 @@
 //!
 //! `SCRIPT LOAD` tells all nodes that can be reached, and answers when they know the script. `EVAL` makes a script known
 //! on its own node, as in Redis. A node that restarts has forgotten all; clients then send the script again.
-//! So a node may also forget them when they take too much memory: first those that came with `EVAL`, then all.
+//! So a node may also forget them when they take too much memory: first those that came with `EVAL`, then those with the fewest runs for their size.
+//! So a client that loads very many scripts does not take those of others that are in use.
 
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rangekv_model_redis::script::{memory_max, ScriptSource};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Scripts are forgotten when all take more than this, in bytes. On a small store the bound is that of an interpreter.
 const BYTES_MAX: usize = 64 << 20;
@@ -34,6 +36,7 @@ struct CachedScript {
     text: Bytes,
     /// It came with `SCRIPT LOAD`.
     is_loaded: bool,
+    runs: AtomicU64,
 }
 
 impl CachedScript {
@@ -46,7 +49,9 @@ impl ScriptCache {
     /// The text of a script.
     pub fn find(&self, name: &[u8]) -> Option<Bytes> {
         let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
-        self.by_hash.get(&name).map(|script| script.text.clone())
+        let script = self.by_hash.get(&name)?;
+        script.runs.fetch_add(1, Relaxed);
+        Some(script.text.clone())
     }
 
     /// Remembers a script, and returns its hash.
@@ -59,7 +64,11 @@ impl ScriptCache {
         let mut usage = self.usage.lock();
         // A copy: a slice would keep the whole buffer in which it was received.
         let text = Bytes::copy_from_slice(source.text());
-        let script = CachedScript { text, is_loaded };
+        let script = CachedScript {
+            text,
+            is_loaded,
+            runs: AtomicU64::new(0),
+        };
         let bytes_max = BYTES_MAX.min(memory_max());
         let count = self.by_hash.len();
         if usage.bytes + script.bytes() > bytes_max {
@@ -67,7 +76,7 @@ impl ScriptCache {
             usage.bytes = self.by_hash.iter().map(|it| it.bytes()).sum();
         }
         if usage.bytes + script.bytes() > bytes_max {
-            self.forget_all(&mut usage);
+            self.forget_least_used(&mut usage, (bytes_max / 2).saturating_sub(script.bytes()));
         }
         usage.evicted += (count - self.by_hash.len()) as u64;
         usage.bytes += script.bytes();
@@ -79,13 +88,17 @@ impl ScriptCache {
 
     /// Forgets all scripts.
     pub fn clear(&self) {
-        self.forget_all(&mut self.usage.lock());
+        self.forget_least_used(&mut self.usage.lock(), 0);
     }
 
-    fn forget_all(&self, usage: &mut ScriptCacheUsage) {
-        self.by_hash.clear();
+    fn forget_least_used(&self, usage: &mut ScriptCacheUsage, kept_bytes: usize) {
+        let cost = |it: &CachedScript| it.bytes() as u64 / (1 + 1_000 * it.runs.load(Relaxed));
+        let mut all = Vec::from_iter(self.by_hash.iter().map(|it| (cost(&it), it.key().clone())));
+        all.sort_unstable();
+        while let Some((_, name)) = all.pop_if(|_| usage.bytes > kept_bytes) {
+            usage.bytes -= self.by_hash.remove(&name).map_or(0, |it| it.1.bytes());
+        }
         self.by_hash.shrink_to_fit();
-        usage.bytes = 0;
     }
 
     /// Number of scripts that were forgotten to make room, since the process started.

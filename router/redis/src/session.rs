@@ -68,6 +68,7 @@ use jobs::upload::UploadState;
 use pipeline::{CommandContext, CommandStage, PendingCommand, Pipeline};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::get_fast_path;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::action::{ConnectionCommand, RouterAction, TransactionCommand};
 use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{self, CommandSpec};
@@ -275,7 +276,7 @@ impl Session {
             spec = subcommands::row(spec, args);
         }
         let refusal = self.in_subscriber_mode(spec, args);
-        if let Some(reply) = refusal.or_else(|| self.out_of_memory(spec, args)) {
+        if let Some(reply) = refusal.or_else(|| self.out_of_memory(self.state.db, spec, args)) {
             return self.answer_instead(context, reply);
         }
         if self.frontend.pubsub.peer_subscriptions.is_monitored()
@@ -358,9 +359,9 @@ impl Session {
 
     /// The error for a command that `maxmemory` refuses.
     #[inline]
-    fn out_of_memory(&self, spec: &CommandSpec, args: &[Bytes]) -> Option<Bytes> {
+    fn out_of_memory(&self, db: Database, spec: &CommandSpec, args: &[Bytes]) -> Option<Bytes> {
         let full = (!spec.is_readonly()).then(|| self.frontend.node.full_databases())?;
-        rangekv_model_redis::eviction::refusal(full, self.state.db, spec, args)
+        rangekv_model_redis::eviction::refusal(full, db, spec, args)
     }
 
     /// The command that is being taken in. Takes `args`.

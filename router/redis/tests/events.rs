@@ -247,7 +247,10 @@ fn a_client_hears_once_of_each_key_that_it_has_read() {
     assert_eq!(b.received(), ">2 $10 invalidate *1 $1 l ");
     assert!(b.ask("INFO clients").contains("tracking_clients:1 "));
     b.ask("GET k");
-    b.world.frontend.pubsub.answer(&PubSubRequest::Flushed);
+    b.world
+        .frontend
+        .pubsub
+        .answer(&PubSubRequest::Flushed(None));
     assert_eq!(b.received(), ">2 $10 invalidate _ ");
     b.ask("GET k");
     b.ask("CLIENT TRACKING OFF");

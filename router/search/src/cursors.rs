@@ -1,8 +1,12 @@
 //! The cursors of aggregations. A cursor holds the rows that are left, in the memory of its node.
+//!
+//! A cursor's id names that node, so any other node can pass a [`CursorRequest`] on to it.
 
+use crate::SearchNode;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::acl::AclRights;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_search::args::Result;
@@ -10,9 +14,50 @@ use rangekv_model_search::plan::CursorOptions;
 use rangekv_model_search::replies;
 use rangekv_model_search::ResultRow;
 use rangekv_proto::reservation::Reservation;
+use rangekv_proto::{StoreId, UserNameHash};
 use std::collections::{BTreeMap, VecDeque};
 
 pub(crate) const CURSORS_MAX: usize = 10_000;
+
+/// An id has so many bits of a counter, and above them 16 bits of the store's id. JavaScript's numbers have 53 bits.
+const COUNTER_BITS: u32 = 37;
+
+/// An `FT.CURSOR`, as it travels between nodes.
+#[derive(Clone, prost::Message)]
+pub struct CursorRequest {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    /// `DEL`; otherwise `READ`.
+    #[prost(bool, tag = "2")]
+    pub(crate) deletes: bool,
+    /// 0 = as many rows as before.
+    #[prost(uint64, tag = "3")]
+    pub(crate) count: u64,
+    #[prost(uint32, tag = "4")]
+    db: u32,
+    /// Of the user's rights; none = it may do everything.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    rules: Vec<Bytes>,
+    #[prost(bool, tag = "6")]
+    is_resp3: bool,
+}
+
+impl CursorRequest {
+    /// The request that reads the next page of cursor 0 for the client of `command`.
+    pub(crate) fn of(command: &SearchInvocation) -> CursorRequest {
+        CursorRequest {
+            db: command.db.number.into(),
+            rules: command.rights.iter().flat_map(AclRights::rules).collect(),
+            is_resp3: command.protocol == RespVersion::Resp3,
+            ..CursorRequest::default()
+        }
+    }
+
+    /// Whether the cursor may be one of this store.
+    pub fn is_for(&self, store: StoreId) -> bool {
+        self.id >> COUNTER_BITS == u64::from(store.0 as u16)
+    }
+}
 
 /// The cursors of a node.
 pub(crate) struct Cursors(Mutex<OpenCursors>);
@@ -26,20 +71,20 @@ struct Cursor {
     /// Its index's database and name.
     index: (u8, Bytes),
     /// Only a user with the same rights may read it.
-    rights: Option<AclRights>,
+    rules: Vec<Bytes>,
+    user: UserNameHash,
     paging: CursorOptions,
     total: usize,
     rows: VecDeque<ResultRow>,
     used_ms: u64,
-    _memory: Reservation,
+    memory: Reservation,
 }
 
 impl Cursors {
     /// The ids follow from `seed`.
     pub fn new(seed: u32) -> Cursors {
-        // JavaScript's numbers have 53 bits.
         Cursors(Mutex::new(OpenCursors {
-            last_id: u64::from(seed) << 20,
+            last_id: u64::from(seed) << 4,
             all: BTreeMap::new(),
         }))
     }
@@ -56,87 +101,88 @@ impl Cursors {
         (open.all.len(), own.count())
     }
 
-    /// The first page of `rows`.
+    /// The first page of `rows`. A user's cursors get at most a third of the memory that the node has left for them.
     pub(crate) fn open(
         &self,
-        command: &SearchInvocation,
+        (node, command): (&impl SearchNode, &SearchInvocation),
         (index, paging): (&[u8], CursorOptions),
         (total, rows, memory): (usize, Vec<ResultRow>, Reservation),
-        now_ms: u64,
     ) -> Result<Bytes> {
-        let mut open = self.0.lock();
-        let own = open.all.values().filter(|it| it.belongs_to(command));
-        if open.all.len() >= CURSORS_MAX && own.count() >= CURSORS_MAX {
+        let (mut open, user) = (self.0.lock(), node.user());
+        let own = Vec::from_iter(open.all.values().filter(|it| it.user == user));
+        if own.len() >= CURSORS_MAX {
             return Err(format!(
-                "ERR Too many cursors: this node has {CURSORS_MAX} with your rights in this database"
+                "ERR Too many cursors: you have {CURSORS_MAX} at this node"
             ));
         }
-        open.last_id += 1;
-        let id = open.last_id;
+        let bytes = memory.bytes() + own.iter().map(|it| it.memory.bytes()).sum::<usize>();
+        if rows.len() > paging.count && !node.reservation().add(2 * bytes) {
+            return Err(format!("OOM your cursors would take {bytes} bytes at this node, which is more than your share: read or delete some"));
+        }
+        open.last_id = (open.last_id + 1) % (1 << COUNTER_BITS);
+        let id = u64::from(node.store().0 as u16) << COUNTER_BITS | open.last_id;
         drop(open);
+        let request = CursorRequest {
+            id,
+            ..CursorRequest::of(command)
+        };
         let cursor = Cursor {
             index: (command.db.number, Bytes::copy_from_slice(index)),
-            rights: command.rights.clone(),
+            rules: request.rules.clone(),
+            user,
             paging,
             total,
             rows: rows.into(),
-            used_ms: now_ms,
-            _memory: memory,
+            used_ms: node.now_ms(),
+            memory,
         };
-        Ok(self.page(command, id, cursor))
+        Ok(self.page(&request, cursor))
     }
 
-    pub(crate) fn read(
-        &self,
-        command: &SearchInvocation,
-        id: u64,
-        count: Option<usize>,
-        now_ms: u64,
-    ) -> Result<Bytes> {
-        let mut cursor = self.take(command, id, now_ms)?;
-        cursor.paging.count = count.filter(|it| *it > 0).unwrap_or(cursor.paging.count);
+    /// The client's reply.
+    pub(crate) fn answer(&self, request: &CursorRequest, now_ms: u64) -> Bytes {
+        let (mut open, id) = (self.0.lock(), request.id);
+        let is_usable = |it: &Cursor| {
+            (u32::from(it.index.0), &it.rules) == (request.db, &request.rules) && it.is_live(now_ms)
+        };
+        let is_there = open.all.get(&id).is_some_and(is_usable);
+        let Some(mut cursor) = is_there.then(|| open.all.remove(&id)).flatten() else {
+            return reply::error(&format!("Cursor not found, id: {id}"));
+        };
+        drop(open);
+        if request.deletes {
+            return reply::ok();
+        }
+        if request.count > 0 {
+            cursor.paging.count = request.count as usize;
+        }
         cursor.used_ms = now_ms;
-        Ok(self.page(command, id, cursor))
-    }
-
-    pub(crate) fn delete(&self, command: &SearchInvocation, id: u64, now_ms: u64) -> Result<Bytes> {
-        self.take(command, id, now_ms).map(|_| reply::ok())
-    }
-
-    fn take(&self, command: &SearchInvocation, id: u64, now_ms: u64) -> Result<Cursor> {
-        let all = &mut self.0.lock().all;
-        let is_usable = |it: &Cursor| it.belongs_to(command) && it.is_live(now_ms);
-        let is_there = all.get(&id).is_some_and(is_usable);
-        is_there.then(|| all.remove(&id)).flatten().ok_or_else(|| {
-            format!(
-                "Cursor not found, id: {id}. A cursor is known only to the node that has made it"
-            )
-        })
+        self.page(request, cursor)
     }
 
     /// Keeps the cursor if rows are left.
-    fn page(&self, command: &SearchInvocation, id: u64, mut cursor: Cursor) -> Bytes {
+    fn page(&self, request: &CursorRequest, mut cursor: Cursor) -> Bytes {
+        let protocol = if request.is_resp3 {
+            RespVersion::Resp3
+        } else {
+            RespVersion::Resp2
+        };
         let count = cursor.paging.count.min(cursor.rows.len());
         let rows = Vec::from_iter(cursor.rows.drain(..count));
-        let mut reply = ReplyWriter::new(command.protocol);
-        let rows = replies::rows(command.protocol, cursor.total, &rows);
+        let mut reply = ReplyWriter::new(protocol);
+        let rows = replies::rows(protocol, cursor.total, &rows);
         reply.array(2).raw(&rows);
         if cursor.rows.is_empty() {
             reply.int(0);
         } else {
-            reply.int(id as i64);
-            self.0.lock().all.insert(id, cursor);
+            reply.int(request.id as i64);
+            self.0.lock().all.insert(request.id, cursor);
         }
         reply.finish()
     }
 }
 
 impl Cursor {
-    /// Whether it was made in the command's database, with the same rights.
-    fn belongs_to(&self, command: &SearchInvocation) -> bool {
-        self.index.0 == command.db.number && self.rights == command.rights
-    }
-
     fn is_live(&self, now_ms: u64) -> bool {
         now_ms <= self.used_ms + self.paging.idle_ms
     }

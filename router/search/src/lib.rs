@@ -35,7 +35,7 @@ use rangekv_model_search::schema::DocumentAccess;
 use rangekv_model_search::wire::{Entry, Hit, RangeTask, Request, Response, Statistics};
 use rangekv_model_search::{replies, AggregatePipeline, ResultRow, TopHitsMerger};
 use rangekv_proto::reservation::Reservation;
-use rangekv_proto::{RangeId, StoreId};
+use rangekv_proto::{RangeId, StoreId, UserNameHash};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::retry::RouterError;
 use statistics::{is_close, TermStatsCache, TermStatsKeys};
@@ -43,6 +43,7 @@ use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 pub use catalog_sync::follow_catalogs;
+pub use cursors::CursorRequest;
 
 const NO_MEMORY: &str = "OOM this node has too little memory for the search";
 
@@ -75,6 +76,21 @@ pub trait SearchNode {
 
     /// A monotonic time, ms.
     fn now_ms(&self) -> u64;
+
+    /// This node's store, for the ids of cursors.
+    fn store(&self) -> StoreId {
+        StoreId(0)
+    }
+
+    /// The user whose command this is.
+    fn user(&self) -> UserNameHash {
+        UserNameHash::default()
+    }
+
+    /// The [reply](SearchCoordinator::answer_cursor) of the other node that has made a cursor; `None` = there is no such node.
+    fn pass_on(&self, _request: &CursorRequest) -> impl Future<Output = Option<Bytes>> {
+        std::future::ready(None)
+    }
 }
 
 enum SearchError {
@@ -127,6 +143,11 @@ impl SearchCoordinator {
         }
     }
 
+    /// The reply to an `FT.CURSOR` for a cursor of this node. It computes for as long as the page takes.
+    pub fn answer_cursor(&self, request: &CursorRequest, now_ms: u64) -> Bytes {
+        self.cursors.answer(request, now_ms)
+    }
+
     /// Frees what has been idle for too long. To be called every few seconds, with [`SearchNode::now_ms`].
     pub fn expire(&self, now_ms: u64) {
         self.cursors.expire(now_ms);
@@ -166,7 +187,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     async fn run(&self) -> Result<Bytes> {
         match self.command.name {
             SearchCommand::Search | SearchCommand::Aggregate => self.query().await,
-            SearchCommand::Cursor => self.cursor(),
+            SearchCommand::Cursor => self.cursor().await,
             SearchCommand::Info => {
                 let entry = self.entry().await?;
                 let request = self.request(RangeTask::Describe, &entry.definition, &[]);
@@ -230,8 +251,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         match found {
             QueryResult::Reply(reply) => Ok(reply),
             QueryResult::Rows(paging, rows) => self.compute(|| {
-                let now_ms = self.cluster.now_ms();
-                cursors.open(self.command, (&entry.name, paging), rows, now_ms)
+                cursors.open((self.cluster, self.command), (&entry.name, paging), rows)
             }),
         }
     }
@@ -383,22 +403,28 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     }
 
     /// `FT.CURSOR READ index id [COUNT count]`, `FT.CURSOR DEL index id`.
-    fn cursor(&self) -> Result<Bytes> {
-        let (args, now_ms) = (&self.command.args, self.cluster.now_ms());
-        self.compute(|| {
-            let mut rest = ArgParser(&args[3..]);
-            let id = rest.number("the cursor")?;
-            let count = rest.take("COUNT").then(|| rest.number("COUNT"));
-            let (count, cursors) = (count.transpose()?, &self.coordinator.cursors);
-            rest.end()?;
-            match &upper(&args[1])[..] {
-                "READ" => cursors.read(self.command, id, count, now_ms),
-                "DEL" => cursors.delete(self.command, id, now_ms),
-                _ => Err(format!(
-                    "ERR Unknown subcommand {} of FT.CURSOR: it is READ or DEL",
-                    quoted(&args[1])
-                )),
+    async fn cursor(&self) -> Result<Bytes> {
+        let (args, mut request) = (&self.command.args, CursorRequest::of(self.command));
+        let mut rest = ArgParser(&args[3..]);
+        request.id = rest.number("the cursor")?;
+        if rest.take("COUNT") {
+            request.count = rest.number("COUNT")?;
+        }
+        rest.end()?;
+        request.deletes = match &upper(&args[1])[..] {
+            "READ" => false,
+            "DEL" => true,
+            _ => {
+                let name = quoted(&args[1]);
+                Err(format!(
+                    "ERR Unknown subcommand {name} of FT.CURSOR: it is READ or DEL"
+                ))?
             }
-        })
+        };
+        if let Some(reply) = self.cluster.pass_on(&request).await {
+            return Ok(reply);
+        }
+        let now_ms = self.cluster.now_ms();
+        self.compute(|| Ok(self.coordinator.answer_cursor(&request, now_ms)))
     }
 }

@@ -78,10 +78,11 @@ impl JournalSource for Store {
 
     fn open(
         &self,
-        (start, end): &Bounds,
+        _: &Bounds,
+        (start, end): Bounds,
         filter: JournalFilter,
     ) -> Option<Box<dyn WrittenKeysJournal>> {
-        let span = start.clone()..end.clone();
+        let span = start..end;
         let written = Arc::new(Written(
             Box::new(move |key| filter(key).filter(|_| span.start <= key && key < span.end)),
             Mutex::default(),

@@ -19,6 +19,7 @@
 use super::{LeaderState, ReceivedRequest};
 use crate::payload::Writes;
 use crate::pop_front_if;
+use crate::tenants::{tenant_of, Tenant, TenantSet};
 use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::{Evaluator, KeyWaitRequest, LockKeyChange, View, WaitersToWake, WOKEN};
@@ -45,6 +46,7 @@ struct BlockedRequest {
     waiter: ReceivedRequest,
     name: Bytes,
     lock_keys: Vec<u64>,
+    tenant: Tenant,
     line: WaitersToWake,
 }
 
@@ -139,18 +141,19 @@ impl BlockedRequests {
         self.waiters.len()
     }
 
-    /// Lets a request wait for writes to lock keys of these hashes. Its client has waited for `waited_ms` before.
+    /// Lets a request wait for writes to these lock keys, which are of one tenant. Its client has waited for `waited_ms` before.
     pub fn wait(
         &mut self,
         waiter: ReceivedRequest,
         (name, waited_ms, line): WaitDescription,
-        lock_keys: impl Iterator<Item = u64>,
+        lock_keys: &[Bytes],
         now_ns: u64,
     ) {
         self.last += 1;
         let began_ns = now_ns.saturating_sub(waited_ms.saturating_mul(1_000_000));
         let turn = (began_ns, self.last);
-        let lock_keys: Vec<u64> = lock_keys.collect();
+        let tenant = lock_keys.first().and_then(|it| tenant_of(it));
+        let lock_keys = Vec::from_iter(lock_keys.iter().map(|it| watch::hash(it)));
         for lock_key in &lock_keys {
             self.lock_keys
                 .entry((*lock_key, line))
@@ -163,6 +166,7 @@ impl BlockedRequests {
             waiter,
             name,
             lock_keys,
+            tenant,
             line,
         };
         self.waiters.insert(turn, parked);
@@ -197,12 +201,12 @@ impl BlockedRequests {
         }
     }
 
-    /// Any lock key may be written: wakes everybody.
-    fn wake_all(&mut self) {
-        let all = std::mem::take(self);
-        self.to_resume
-            .extend(all.promises.into_values().flat_map(|it| it.suspended));
-        for parked in all.waiters.into_values() {
+    /// Any lock key of these tenants may be written: wakes all their clients. Those end the promises when they find nothing.
+    fn wake_all(&mut self, tenants: &TenantSet) {
+        let own = self.waiters.iter();
+        let own = own.filter(|(_, it)| tenants.contains(it.tenant));
+        for turn in Vec::from_iter(own.map(|(turn, _)| *turn)) {
+            let parked = self.take(turn).expect("just seen");
             parked.waiter.complete(Ok(WOKEN));
         }
     }
@@ -293,10 +297,9 @@ impl LeaderState {
         }
     }
 
-    /// Any lock key may be written.
-    pub(super) fn wake_all(&mut self) {
-        self.parked.wake_all();
-        self.resume();
+    /// Any lock key of these tenants may be written.
+    pub(super) fn wake_all(&mut self, tenants: &TenantSet) {
+        self.parked.wake_all(tenants);
     }
 
     /// See [`BlockedRequests::decide`].

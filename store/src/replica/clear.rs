@@ -9,8 +9,8 @@
 //! Apply: the spans become range deletions in the round's batch, together with the applied index (one-batch). They
 //!   are blind writes and may be replayed.
 //!
-//! Invariant cleared-for-all: nobody knows which lock keys were removed, so everybody who asks hears that all were written:
-//! `WATCH`, slow evaluations, blocked commands, readers on other threads, and those who keep copies. A span among the records of one
+//! Invariant cleared-for-all: nobody knows which lock keys were removed, so all lock keys of the spans' [tenants](crate::tenants) count as written:
+//! for `WATCH`, slow evaluations, blocked commands, readers on other threads, and those who keep copies. A span among the records of one
 //! lock key holds only garbage, so nobody hears of it.
 //!
 //! [`Txn::clear_span`]: rangekv_model::eval::Txn::clear_span
@@ -22,6 +22,7 @@ use crate::consistent_read::SeqlockTable;
 use crate::metrics::Refusal;
 use crate::notices;
 use crate::payload;
+use crate::tenants::TenantSet;
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 
@@ -86,12 +87,14 @@ impl Replica {
         self.raise_barrier(index);
         self.cell.writes.fetch_add(1, Ordering::Relaxed);
         let lead = self.lead.as_mut().expect("it has just proposed");
-        if !spans.iter().all(|it| ctx.evaluators.is_garbage(it)) {
+        for span in spans.iter().filter(|it| !ctx.evaluators.is_garbage(it)) {
+            let mut tenants = TenantSet::default();
+            tenants.add_span(span);
             if !bugs::active(Bug::ClearUnnoticed) {
-                lead.memory.forget();
+                lead.memory.forget(&tenants);
             }
-            lead.slow.wrote_all();
-            lead.wake_all();
+            lead.slow.cleared(span);
+            lead.wake_all(&tenants);
         }
         self.reply_at(ctx, index, waiter, reply, true);
     }

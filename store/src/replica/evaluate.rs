@@ -30,7 +30,6 @@ use crate::measure::load::FirstKeyView;
 use crate::metrics::{ReadPath, Refusal};
 use crate::notices::NOTES;
 use crate::payload::{self, WriteLimits};
-use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, KeyLookupCounts, Txn, View, SEED_STEP};
 use rangekv_model::time_budget::used_ns;
@@ -49,6 +48,8 @@ pub(super) struct EvaluatedCommand {
     pub written: WholeOrChunked,
     /// Lock keys whose later writes must be remembered, for `WATCH`.
     pub watched: Vec<Bytes>,
+    /// See [`Txn::hide_elements`].
+    pub has_hidden_elements: bool,
     /// The evaluation's [`EvalContext::latest_ms`]. Its writes raise the range's clock to that (clock-covers-writes).
     pub latest_ms: u64,
     pub lookups: KeyLookupCounts,
@@ -393,6 +394,7 @@ impl Replica {
         let (parking, notes) = (txn.take_parking(), txn.take_notes());
         let (author, cleared) = (txn.author(), txn.take_cleared());
         let (footprint, steps) = (txn.footprint(), steps_max - txn.steps_left());
+        let has_hidden_elements = txn.has_hidden_elements();
         let (is_handed_back, writes) = (txn.is_handed_back(), txn.into_writes());
         if is_sampled {
             // A plain SET reads nothing.
@@ -441,6 +443,7 @@ impl Replica {
             reply,
             written,
             watched,
+            has_hidden_elements,
             latest_ms,
             lookups,
             notes,
@@ -462,7 +465,6 @@ impl Replica {
             let why = format!("{PARKED_MAX} clients are blocked in range {}", self.range);
             return self.refuse(waiter, Refusal::Blocked, RequestError::busy(why, 50));
         }
-        let lock_keys = lock_keys.iter().map(|lock_key| watch::hash(lock_key));
         lead.parked.wait(waiter, wait, lock_keys, ctx.now.mono_ns);
     }
 
@@ -504,8 +506,12 @@ impl Replica {
             return self.refuse_outside(waiter, "writes", &key);
         }
         let lead = self.lead.as_mut().expect("only a leader evaluates");
-        lead.memory
-            .end(written.lock_keys(model), evaluation.watched);
+        let changed = if evaluation.has_hidden_elements {
+            written.metadata_records(model)
+        } else {
+            written.lock_keys(model)
+        };
+        lead.memory.end(changed, evaluation.watched);
         if !written.is_empty() {
             lead.wake(written.metadata_records(model));
             lead.slow.wrote(written.lock_keys(model));

@@ -51,6 +51,7 @@ use crate::metrics::{Metrics, Refusal};
 use crate::notices::NOTES;
 use crate::payload::WriteLimits;
 use crate::pending_writes::PendingWrites;
+use crate::tenants::{tenant_of, TenantSet};
 use crate::txn_records::Attempt;
 use crate::watch::{self, WatchTable};
 use bytes::Bytes;
@@ -66,6 +67,9 @@ use std::sync::{Arc, Weak};
 
 /// Ticks for which [`Replica::hold_back_slow_writes`] has an effect. Its callers repeat it every tick.
 const HELD_BACK_TICKS: u64 = 3;
+
+/// Slow commands don't yield to a change of the range that waits for an evaluation which has run for so long, ns. It may never end.
+const YIELDS_NS_MAX: u64 = 5_000_000_000;
 
 /// Requests that have their turn in one round, at most. The others follow in the next.
 const TURNS_MAX: usize = 1_000;
@@ -199,7 +203,7 @@ impl SlowEvaluation {
                 let (notes, author) = (txn.take_notes(), txn.author());
                 let (cleared, is_handed_back) = (txn.take_cleared(), txn.is_handed_back());
                 let (footprint, steps) = (txn.footprint(), u64::MAX - txn.steps_left());
-                let writes = txn.into_writes();
+                let (has_hidden_elements, writes) = (txn.has_hidden_elements(), txn.into_writes());
                 let has_written = !writes.is_empty() || !cleared.is_empty();
                 let served = ServedCommands::one(&command, &reply, has_written, steps, took_ns());
                 activity.observe(model, self.seed, served);
@@ -208,6 +212,7 @@ impl SlowEvaluation {
                     reply,
                     written: WholeOrChunked::new(writes, Some(model), limits),
                     watched,
+                    has_hidden_elements,
                     latest_ms: self.latest_ms,
                     lookups,
                     notes,
@@ -237,8 +242,6 @@ pub(super) struct SlowWork {
     /// While an evaluation runs: the number of the last write to each lock key, by its hash.
     written: BTreeMap<u64, u64>,
     writes: u64,
-    /// The number of the last write that may have been to any lock key.
-    all_written: u64,
     began: u64,
     /// Requests to change the range that wait for slow commands.
     changes: Vec<DeferredAdminChange>,
@@ -265,6 +268,8 @@ struct RunningEvaluation {
     locks: Arc<[(Bytes, u64)]>,
     /// [`SlowWork::writes`] when the evaluation began.
     since: u64,
+    /// The tenants in which a span has been cleared since then.
+    cleared: TenantSet,
     /// When it began, monotonic ns.
     began_ns: u64,
     /// The newest entry that the evaluation has seen.
@@ -327,20 +332,23 @@ impl SlowWork {
         }
     }
 
-    /// Notes a write that may be to any lock key.
-    pub fn wrote_all(&mut self) {
-        self.writes += 1;
-        self.all_written = self.writes;
+    /// Notes that a span is cleared.
+    pub fn cleared(&mut self, span: &(Bytes, Bytes)) {
+        self.running
+            .iter_mut()
+            .for_each(|it| it.cleared.add_span(span));
     }
 
-    /// The first of these lock keys that was written since the write `since`.
+    /// The first of these lock keys that was written since an evaluation began.
     fn written_since<'u>(
         &self,
         lock_keys: impl IntoIterator<Item = &'u Bytes>,
-        since: u64,
+        running: &RunningEvaluation,
     ) -> Option<&'u Bytes> {
-        let last = |lock_key: &Bytes| self.written.get(&watch::hash(lock_key)).copied();
-        let written = |lock_key: &&Bytes| last(lock_key).unwrap_or(0).max(self.all_written) > since;
+        let written = |lock_key: &&Bytes| {
+            self.written.get(&watch::hash(lock_key)) > Some(&running.since)
+                || running.cleared.contains(tenant_of(lock_key))
+        };
         lock_keys.into_iter().find(written)
     }
 
@@ -552,6 +560,7 @@ impl Replica {
             locks,
             waiter,
             since: lead.slow.writes,
+            cleared: TenantSet::default(),
             began_ns: ctx.now.mono_ns,
             seen: self.raw.raft.raft_log.last_index(),
             latest_ms,
@@ -678,7 +687,7 @@ impl Replica {
     ) {
         let lead = self.lead.as_mut().expect("the caller has seen it");
         let lock_keys = outcome.touched.lock_keys.keys();
-        if let Some(lock_key) = lead.slow.written_since(lock_keys, running.since).cloned() {
+        if let Some(lock_key) = lead.slow.written_since(lock_keys, &running).cloned() {
             return self.locked(ctx, running.waiter, task.attempt, lock_key);
         }
         lead.memory.begin();
@@ -721,7 +730,7 @@ impl Replica {
         let lock_keys = touched.lock_keys.keys();
         // A keyspace scan does not see the keys that a transaction is about to create, and that may have been committed before.
         let has_missed = touched.meets(&running.locks, place);
-        let is_stale = has_missed || lead.slow.written_since(lock_keys, running.since).is_some();
+        let is_stale = has_missed || lead.slow.written_since(lock_keys, &running).is_some();
         if obstacle.is_some() || is_stale || !may_take {
             return self.wait_behind(ctx, running.waiter, done.touched, true);
         }
@@ -774,7 +783,11 @@ impl Replica {
             Some(MergeRole::Absorbing { aborted: false, .. })
         );
         let is_asked = slow.changes.iter().any(|c| c.bounds) || !self.merges.asked.is_empty();
-        absorbs || is_asked || now.mono_ns < slow.held_back_until_ns
+        let is_endless =
+            |it: &RunningEvaluation| !it.reads && now.mono_ns > it.began_ns + YIELDS_NS_MAX;
+        absorbs
+            || (is_asked || now.mono_ns < slow.held_back_until_ns)
+                && !slow.running.iter().any(is_endless)
     }
 
     /// Lets no further slow command begin to write for a few ticks, because something other than a request to this

@@ -6,14 +6,17 @@ use crate::export::{ObjectStoreDir, MANIFESTS};
 use crate::{Error, ImportCluster, Result, TransferContext};
 use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
+use object_store::path::Path;
 use object_store::{GetOptions, ObjectMeta};
 use rangekv_backup::restore::BulkLoader;
 use rangekv_model_dynamo::value::Item;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
-use rangekv_router_dynamo::json;
-use rangekv_router_dynamo::transfers::{Compression, ImportFormat, ImportInput};
+use rangekv_router_dynamo::request::table_of_arn;
+use rangekv_router_dynamo::transfers::{Compression, ImportFormat, ImportInput, EXPORTS_FOLDER};
+use rangekv_router_dynamo::{access, json};
 use serde_json::{json, Value as Json};
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read};
 
 /// So many bytes of a file are fetched at once.
@@ -49,6 +52,13 @@ pub fn load(
     })
 }
 
+/// The folder of the export to which a file belongs. The prefix of an export may have such names too, so the last one counts.
+fn export_folder(file: &ObjectMeta) -> Option<Path> {
+    let parts = Vec::from_iter(file.location.parts());
+    let at = parts.iter().rposition(|it| it.as_ref() == EXPORTS_FOLDER)?;
+    Some(parts.into_iter().take(at + 2).collect())
+}
+
 struct FileImporter<'a> {
     destination: &'a ImportDestination<'a>,
     items: ItemWriter<'a>,
@@ -77,6 +87,9 @@ impl FileImporter<'_> {
                 self.input.bucket
             )));
         }
+        for export in BTreeSet::from_iter(files.iter().filter_map(export_folder)) {
+            self.check_export(bucket, export)?;
+        }
         files.sort_by(|a, b| a.location.cmp(&b.location));
         for file in files.iter().filter(|file| file.size > 0) {
             let name = file.location.as_ref();
@@ -92,6 +105,37 @@ impl FileImporter<'_> {
             read.map_err(|error| error.reworded(|why| format!("{name}: {why}")))?;
         }
         Ok(())
+    }
+
+    /// Refuses an export unless its manifest names a table that the importing key may read.
+    fn check_export(&self, bucket: &ObjectStoreDir, folder: Path) -> Result<()> {
+        let patterns = &self.job.readable_tables;
+        if patterns.is_empty() || patterns.iter().any(|it| it == "*") {
+            return Ok(());
+        }
+        let path = Path::from_iter(folder.parts().chain(["manifest-summary.json".into()]));
+        let read = async {
+            bucket
+                .store
+                .get_opts(&path, GetOptions::default())
+                .await?
+                .bytes()
+                .await
+        };
+        let manifest = match self.destination.process.runtime.block_on(read) {
+            // An export that has not ended has none.
+            Err(object_store::Error::NotFound { .. }) => Bytes::new(),
+            read => read.map_err(|error| Error::Refused(error.to_string()))?,
+        };
+        let manifest = serde_json::from_slice::<Json>(&manifest).unwrap_or_default();
+        let table = manifest["tableArn"].as_str().map(table_of_arn);
+        if table.is_some_and(|table| patterns.iter().any(|it| access::fits(it, table))) {
+            return Ok(());
+        }
+        Err(Error::Refused(format!(
+            "the prefix '{}' has an export that is incomplete, or of a table that this access key may neither scan nor import",
+            self.input.prefix
+        )))
     }
 
     fn read(&mut self, download: FileDownload<'_>, name: &str) -> Result<()> {

@@ -157,6 +157,11 @@ impl AclRights {
         self.selectors().any(|selector| selector.allows_key(key, 0))
     }
 
+    /// Whether any selector applies in this database.
+    pub fn allow_database(&self, db: u8) -> bool {
+        self.selectors().any(|it| it.databases.contains(db))
+    }
+
     /// As [`cover_key`](Self::cover_key), for a key whose database is known.
     pub fn cover_key_in(&self, db: u8, key: &[u8]) -> bool {
         self.selectors()

@@ -1,7 +1,8 @@
 //! The table of internal commands. Users can't type them: their names begin with a zero byte, which the router refuses.
 
 use super::{
-    download, dry_run, flush, gc, migrate, paging, raw_reads, serialized_value, sub_request, upload,
+    download, dry_run, flush, gc, migrate, paging, random_key, raw_reads, serialized_value,
+    sub_request, upload,
 };
 use crate::call::{CommandCall, CommandResult};
 use crate::command_codec::{encode_command, RespVersion};
@@ -92,8 +93,8 @@ commands! {
     Count = b"\0COUNT", 3..=3, KeyArgPositions::All, DataGrowth::No, paging::count;
     /// Numbers about the keys of a [page](paging), in all databases.
     Metrics = b"\0FIGURES", 3..=4, KeyArgPositions::Unnamed, DataGrowth::No, paging::metrics;
-    /// Some key of the range, see [`paging`].
-    Random = b"\0RANDOM", 2..=2, KeyArgPositions::All, DataGrowth::No, |call| Ok(paging::random(call));
+    /// Some key of the range, see [`random_key`].
+    Random = b"\0RANDOM", 2..=2, KeyArgPositions::All, DataGrowth::No, random_key::evaluate;
     /// Deletes the keys of a page, see [`flush`].
     Flush = b"\0FLUSH", 3..=5, KeyArgPositions::All, DataGrowth::No, flush::evaluate;
     /// Removes the garbage of a page, see [`gc`].

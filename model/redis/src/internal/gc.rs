@@ -263,6 +263,8 @@ pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
         expired: page.expired,
         ..KeyLookupCounts::default()
     });
+    // A hash that loses expired fields gets a new metadata record.
+    call.txn.hide_elements();
     let mut removed = page.doomed.len();
     for key in std::mem::take(&mut page.doomed) {
         // The metadata record of a key is removed for no other reason.

@@ -9,6 +9,7 @@ pub mod gc;
 pub(crate) mod hot_keys;
 pub mod migrate;
 pub mod paging;
+mod random_key;
 pub mod raw_reads;
 pub mod serialized_value;
 pub mod sub_request;

@@ -8,7 +8,7 @@
 //! | `\0COUNT` start, limit | `[next, number of keys]` |
 //! | `\0FIGURES` start, limit, `HASHES` | `[next, [records visited, then of each database with keys: its number, keys, those with an expiry, sum of their milliseconds, and the hashes with fields that expire]]` |
 //! | `\0FLUSH` start, limit, optionally `ALL` databases or `ONE`, then optionally an end | `[next, number of keys deleted]`, see [`flush`](super::flush) |
-//! | `\0RANDOM` start | a user key, or nil |
+//! | `\0RANDOM` start | see [`random_key`](super::random_key) |
 //! | `\0SWEEP` start, limit | see [`gc`](super::gc): of all databases |
 //!
 //! `start` and `next` are record keys. An empty `start` means the start of the range, an empty
@@ -29,19 +29,19 @@ use crate::number;
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use rangekv_model::statistics::{RecordCounts, RecordCountsQuery};
+use rangekv_model::statistics::{RecordCounts, RecordCountsQuery, StatisticsView};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
-
-/// The most records that `\0RANDOM` looks at before it gives up.
-const RANDOM_VISITS_MAX: usize = 10_000;
 
 /// The [steps](rangekv_model::eval::Txn::with_steps) of a read that bypasses the record cache.
 const READ_STEPS: u64 = 16;
 
 /// `\0COUNT` removes the expired keys of its range first, unless there are more.
 const COUNT_REMOVES_MAX: usize = 500;
+
+/// `\0FIGURES` takes the statistics of a slot with more keys even if they are not exact.
+const ESTIMATED_KEYS_MIN: i64 = 20_000;
 
 /// In `\0KEYS`, the empty pattern. Nodes that don't know this find no keys with it.
 const ONLY_EMPTY: &[u8] = b"[";
@@ -143,6 +143,13 @@ fn count_page(
                 },
             };
             rest = applied.sum(&start, &end, sum);
+            if let Some((db, counts)) = estimate_large(&**applied, &rest).filter(|_| all) {
+                databases
+                    .get_mut(db)
+                    .into_iter()
+                    .for_each(|it| *it += counts);
+                rest.0 = rest.1.clone();
+            }
             let mut seen = BTreeSet::new();
             call.txn.bypass(&start, &rest.0, &mut |key, record| {
                 if let Some(db) =
@@ -173,6 +180,21 @@ fn count_page(
     Ok((next, reads, databases))
 }
 
+/// The database and the estimated counts of a span, if it is one whole slot with too many keys to scan.
+fn estimate_large(
+    statistics: &dyn StatisticsView,
+    (start, end): &(Bytes, Bytes),
+) -> Option<(usize, RecordCounts)> {
+    let (slot, db) = keys::slot_and_database(start)?;
+    let mut large = None;
+    if db.slot_span(slot) == (start.clone()..end.clone()) {
+        statistics.estimates(start, end, &mut |_, it| {
+            large = (it.keys > ESTIMATED_KEYS_MIN).then_some((db.number.into(), it));
+        });
+    }
+    large
+}
+
 /// As in Redis, a key that has expired may count until it is removed.
 pub(super) fn metrics(call: &mut CommandCall) -> CommandResult {
     let (next, visited, databases) = count_page(call, true)?;
@@ -190,86 +212,23 @@ pub(super) fn metrics(call: &mut CommandCall) -> CommandResult {
     Ok(reply.finish())
 }
 
-/// Looks for a key from a given place on, or from one that the seed chooses. The seed picks a slot of the
-/// range. In the first slot at or after it that has keys, it then picks a point between the first key and the
-/// last. Keys after a gap are therefore more likely than others, as are keys after an empty bucket in Redis.
-pub(super) fn random(call: &mut CommandCall) -> Bytes {
-    let start = &call.args[1];
-    let found = if start.is_empty() {
-        let (low, end) = bounds(call, false, b"");
-        let (first_slot, end_slot) = (call.db.slot_at(&low), call.db.slot_at(&end));
-        let span = u64::from(end_slot.saturating_sub(first_slot)) + 1;
-        let slot = (u64::from(first_slot) + call.context.seed % span).min(u64::from(keys::SLOTS));
-        let from = call.db.slot_start(slot as u16);
-        let near = first_key(call, &from);
-        near.or_else(|| first_key(call, &low)).map(|first| {
-            let point = point_in_slot(call, &first);
-            first_key(call, &point)
-                .filter(|_| point > first)
-                .unwrap_or(first)
-        })
-    } else {
-        first_key(call, start).or_else(|| first_key(call, b""))
-    };
-    match found.as_deref().and_then(keys::decode) {
-        Some((_, _, user_key)) => reply::bulk(&user_key),
-        None => reply::nil(RespVersion::Resp2),
-    }
-}
-
-/// The record key of the first key at or after `from`.
-fn first_key(call: &mut CommandCall, from: &[u8]) -> Option<Bytes> {
-    let mut found = None;
-    let page = scan_page(call, from, RANDOM_VISITS_MAX, &mut |_, user_key, _| {
-        found = Some(keys::record_key(call.db, &user_key));
-        ControlFlow::Break(())
-    });
-    page.remove_expired(call);
-    found
-}
-
-/// A key between `first` and the last record of its slot and database. The seed chooses the 8 bytes
-/// from where these two begin to differ.
-fn point_in_slot(call: &CommandCall, first: &Bytes) -> Bytes {
-    let Some((slot, db)) = keys::slot_and_database(first) else {
-        return first.clone();
-    };
-    let (_, end) = bounds(call, false, b"");
-    let end = end.min(db.slot_span(slot).end);
-    let last = call.txn.last_key(first, &end).unwrap_or(first.clone());
-    let common = first.iter().zip(&last).take_while(|(a, b)| a == b).count();
-    let window = |key: &[u8]| {
-        let mut bytes = [0u8; 8];
-        let rest = &key[common..key.len().min(common + 8)];
-        bytes[..rest.len()].copy_from_slice(rest);
-        u64::from_be_bytes(bytes)
-    };
-    let (low, high) = (window(first), window(&last));
-    // The low bits of the seed chose the slot; an odd factor mixes them into the high ones.
-    let bits = call.context.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    let offset = (u128::from(bits) * (u128::from(high - low) + 1)) >> 64;
-    [&first[..common], &(low + offset as u64).to_be_bytes()]
-        .concat()
-        .into()
-}
-
 /// Called with each key: its database, the user key, its record.
 type KeyVisitor<'a> = &'a mut dyn FnMut(u8, Cow<'_, [u8]>, &ValueRecord<&[u8]>) -> ControlFlow<()>;
 
 /// The end of a scan.
 #[must_use]
-struct ScannedPage {
+pub(super) struct ScannedPage {
     /// Where to continue; empty = finished.
-    next: Bytes,
+    pub next: Bytes,
     /// The number of records that were looked at.
     visited: usize,
     /// The record keys that were left out.
-    expired: Vec<Bytes>,
+    pub expired: Vec<Bytes>,
 }
 
 impl ScannedPage {
     /// Returns where to continue.
-    fn remove_expired(self, call: &mut CommandCall) -> Bytes {
+    pub fn remove_expired(self, call: &mut CommandCall) -> Bytes {
         self.expired
             .iter()
             .for_each(|key| remove_if_expired(call, key));
@@ -285,7 +244,7 @@ fn scan_page(call: &CommandCall, from: &[u8], limit: usize, each: KeyVisitor<'_>
 
 /// Visits the keys in a span that have not expired at `now_ms`, until `each` breaks or `limit` records were looked at. It jumps over
 /// elements of collections; each jump counts as one record.
-fn visit(
+pub(super) fn visit(
     view: &dyn View,
     (mut cursor, end): (Bytes, Bytes),
     (limit, now_ms): (usize, u64),

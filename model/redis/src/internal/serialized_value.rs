@@ -161,12 +161,14 @@ fn arrive(call: &mut CommandCall, key: &Bytes) -> CommandResult {
     let plan = spec::lookup(&call.args[3]).map(|spec| spec.plan);
     let before = call.kind_before_overwrite(key);
     if let Some(CrossRangePlan::Transfer(transfer)) = plan {
-        call.replace(key, |call| unpack(call, key.clone()))?;
+        let store = |call: &mut CommandCall| call.replace(key, |call| unpack(call, key.clone()));
         let event = match transfer {
-            ValueTransferKind::Rename | ValueTransferKind::RenameIfAbsent => "rename_to",
-            ValueTransferKind::Copy => "copy_to",
-            ValueTransferKind::Move => "move_to",
-        };
+            ValueTransferKind::Rename | ValueTransferKind::RenameIfAbsent => {
+                crate::eviction::renaming(call, key, store).map(|()| "rename_to")
+            }
+            ValueTransferKind::Copy => store(call).map(|()| "copy_to"),
+            ValueTransferKind::Move => store(call).map(|()| "move_to"),
+        }?;
         call.notify_key(EventClasses::GENERIC, event, key);
         call.notify_overwritten(key, before);
         return Ok(reply::ok());

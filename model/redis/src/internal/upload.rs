@@ -156,6 +156,7 @@ pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     if !call.contains(&key) {
         return Err(CommandError::OutsideRange);
     }
+    call.txn.hide_elements();
     let end = offset.saturating_add(bytes.len() as u64);
     if end > STRING_BYTES_MAX {
         return Err(CommandError::StringTooLong);

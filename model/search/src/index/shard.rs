@@ -290,9 +290,11 @@ impl IndexShard {
     fn open(&self, indexes: &StoreIndexes) -> Option<ShardState> {
         let index = self.index.clone();
         let filter: JournalFilter = Box::new(move |record| index.lock_key(record));
-        let journal = Arc::new(MeteredJournal::new(
-            indexes.journals.open(&self.bounds, filter)?,
-        ));
+        let journal = Arc::new(MeteredJournal::new(indexes.journals.open(
+            &self.bounds,
+            self.index.clip(&self.bounds),
+            filter,
+        )?));
         *self.journal.lock() = Arc::downgrade(&journal);
         Some(ShardState {
             journal,

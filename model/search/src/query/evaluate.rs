@@ -16,6 +16,7 @@ use crate::tokenizer::TermPattern;
 use crate::wire::Statistics;
 use rangekv_model::memory;
 use rangekv_model_redis::layout::keys::score_bytes;
+use std::collections::BTreeSet;
 use std::ops::{Bound, RangeBounds};
 
 /// A query, with all that is the same for each segment.
@@ -209,17 +210,28 @@ impl<'a> SegmentEvaluator<'a> {
             }
             QueryNode::Term(term) => self.term(*term, within, scores),
             QueryNode::Near {
-                terms,
+                children,
                 slop,
                 in_order,
             } => {
-                let fields = self.prepared.query.terms[terms[0]].fields.iter();
-                let found = fields.fold(self.none(), |found, field| {
-                    found.or(&self.near(*field, terms, (*slop, *in_order), within))
-                });
+                let words = node.words().expect("its children are words");
+                let fields = words[0]
+                    .iter()
+                    .flat_map(|it| &*self.prepared.query.terms[*it].fields);
+                let found = BTreeSet::from_iter(fields)
+                    .into_iter()
+                    .fold(self.none(), |found, field| {
+                        found.or(&self.near(*field, &words, (*slop, *in_order), within))
+                    });
+                let are_terms = children.iter().all(|it| matches!(it, QueryNode::Term(_)));
+                let found = if are_terms {
+                    found
+                } else {
+                    self.all(children, &found, None)
+                };
                 if let Some(scores) = scores {
-                    for term in terms {
-                        self.term(*term, &found, Some(&mut *scores));
+                    for child in children {
+                        self.matches(child, &found, Some(&mut *scores));
                     }
                 }
                 found
@@ -375,16 +387,18 @@ impl<'a> SegmentEvaluator<'a> {
     fn near(
         self,
         field: usize,
-        terms: &[usize],
+        words: &[Vec<usize>],
         (slop, in_order): (usize, bool),
         within: &Bitset,
     ) -> Bitset {
         let (mut candidates, mut lists) = (self.none().or(within), Vec::new());
-        for term in terms {
-            if candidates.is_empty() || !self.prepared.query.terms[*term].fields.contains(&field) {
-                return self.none();
+        let is_in_field = |term: &&usize| self.prepared.query.terms[**term].fields.contains(&field);
+        for terms in words {
+            if candidates.is_empty() {
+                return candidates;
             }
-            let of_term = self.lists(*term, &[field]);
+            let terms = terms.iter().filter(is_in_field);
+            let of_term = Vec::from_iter(terms.flat_map(|term| self.lists(*term, &[field])));
             candidates = candidates.and(&self.union(of_term.iter().map(|it| it.1)));
             lists.push(of_term);
         }

@@ -81,15 +81,14 @@ impl<'a> ExplainPrinter<'a> {
             }
             QueryNode::Term(term) => self.term(&scope, &query.terms[*term]),
             QueryNode::Near {
-                terms,
+                children: words,
                 slop,
                 in_order,
             } => {
-                let words = Vec::from_iter(terms.iter().copied().map(QueryNode::Term));
                 if *slop == 0 && *in_order {
-                    return self.nodes(&format!("{scope}EXACT "), &words);
+                    return self.nodes(&format!("{scope}EXACT "), words);
                 }
-                self.nodes(&format!("{scope}INTERSECT "), &words);
+                self.nodes(&format!("{scope}INTERSECT "), words);
                 self.attach(&match *slop {
                     usize::MAX => format!(" $inorder: {in_order}; "),
                     _ => format!(" $slop: {slop}; $inorder: {in_order}; "),
@@ -174,11 +173,12 @@ impl<'a> ExplainPrinter<'a> {
             QueryNode::Not(it) | QueryNode::Optional(it) | QueryNode::Weighted(_, it) => {
                 return self.fields(it)
             }
-            QueryNode::Near { terms, .. } => (of(terms.first()?), of(terms.last()?)),
-            QueryNode::And(all) | QueryNode::Or(all) => match &all[..] {
-                [first, .., last] => (self.fields(first)?, self.fields(last)?),
-                _ => return self.fields(all.first()?),
-            },
+            QueryNode::And(all) | QueryNode::Or(all) | QueryNode::Near { children: all, .. } => {
+                match &all[..] {
+                    [first, .., last] => (self.fields(first)?, self.fields(last)?),
+                    _ => return self.fields(all.first()?),
+                }
+            }
             _ => return None,
         };
         Arc::ptr_eq(first, last).then_some(first)

@@ -56,9 +56,9 @@ pub(crate) enum QueryNode {
     Optional(Box<QueryNode>),
     Weighted(f64, Box<QueryNode>),
     Term(usize),
-    /// All terms are in one field, with at most `slop` other words between them.
+    /// All children match, and their [words](Self::words) are in one field, with at most `slop` other words between them.
     Near {
-        terms: Vec<usize>,
+        children: Vec<QueryNode>,
         slop: usize,
         in_order: bool,
     },
@@ -81,6 +81,25 @@ pub(crate) enum QueryNode {
         probe: usize,
         radius: f64,
     },
+}
+
+impl QueryNode {
+    /// The words that stand for this node in a text, in their order, each as the terms of which one must be there. A union is one word.
+    /// `None` if the node is not made of terms alone.
+    pub fn words(&self) -> Option<Vec<Vec<usize>>> {
+        crate::guard::spend(1);
+        let of_all = |children: &[QueryNode]| {
+            let each: Option<Vec<_>> = children.iter().map(QueryNode::words).collect();
+            Some(each?.concat()).filter(|it| !it.is_empty())
+        };
+        match self {
+            QueryNode::Term(term) => Some(vec![vec![*term]]),
+            QueryNode::Weighted(_, child) => child.words(),
+            QueryNode::And(children) | QueryNode::Near { children, .. } => of_all(children),
+            QueryNode::Or(children) => Some(vec![of_all(children)?.concat()]),
+            _ => None,
+        }
+    }
 }
 
 /// A word to look for in texts.

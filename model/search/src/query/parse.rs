@@ -109,15 +109,12 @@ fn near(node: QueryNode, slop: Option<usize>, in_order: bool, is_global: bool) -
     let inner = |child| near(child, slop, in_order, is_global);
     match node {
         QueryNode::And(children) => {
-            let (mut terms, mut others) = (Vec::new(), Vec::new());
-            for child in children {
-                match child {
-                    QueryNode::Term(term) => terms.push(term),
-                    other => others.push(inner(other)),
-                }
-            }
-            others.extend((!terms.is_empty()).then(|| QueryNode::Near {
-                terms,
+            // A nested intersection has its own words.
+            let is_word = |it: &QueryNode| !matches!(it, QueryNode::And(_)) && it.words().is_some();
+            let (words, others): (Vec<_>, Vec<_>) = children.into_iter().partition(is_word);
+            let mut others = Vec::from_iter(others.into_iter().map(inner));
+            others.extend((!words.is_empty()).then(|| QueryNode::Near {
+                children: words.into_iter().map(inner).collect(),
                 slop: slop.unwrap_or(usize::MAX),
                 in_order,
             }));
@@ -444,10 +441,10 @@ impl<'a> QueryParser<'a> {
             tokenizer::words(phrase)
                 .inspect(|_| spend(1))
                 .filter(|word| !schema.stop_words.contains(&word[..]))
-                .map(|word| self.term(TermPattern::Exact(word.into_owned()), false)),
+                .filter_map(|word| self.term_node(TermPattern::Exact(word.into_owned()), false)),
         );
         Ok((!terms.is_empty()).then_some(QueryNode::Near {
-            terms,
+            children: terms,
             slop: 0,
             in_order: true,
         }))

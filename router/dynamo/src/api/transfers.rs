@@ -16,7 +16,7 @@ use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 
-/// Most records of imports and exports. They are in range 1, and the oldest one that has ended makes room.
+/// Most records of imports and exports. They are in range 1, and the oldest ended one of the table with the most makes room.
 const TRANSFERS_MAX: usize = 500;
 
 /// A client's token names its request for so long, ms.
@@ -125,11 +125,14 @@ pub struct ExportOutput {
     pub started_ms: u64,
 }
 
+/// The folder that has a folder for each export.
+pub const EXPORTS_FOLDER: &str = "AWSDynamoDB";
+
 /// The folder of an export's files.
 pub fn manifest_folder(prefix: &str, id: &str) -> String {
     let prefix = prefix.trim_matches('/');
     let slash = if prefix.is_empty() { "" } else { "/" };
-    format!("{prefix}{slash}AWSDynamoDB/{id}")
+    format!("{prefix}{slash}{EXPORTS_FOLDER}/{id}")
 }
 
 /// The id of a backup, import or export that begins at this time, in DynamoDB's format.
@@ -309,7 +312,16 @@ impl ImportExportNames {
             let why = format!(
                 "Subscriber limit exceeded: {TRANSFERS_MAX} imports and exports are in progress"
             );
-            let oldest = all.iter().find(|it| it.ended_ms != 0);
+            // One busy table must not push out the records of the others.
+            let count = |it: &&TableTransfer| {
+                let of_table = all.iter().filter(|other| other.table_name == it.table_name);
+                of_table.count()
+            };
+            let oldest = all
+                .iter()
+                .rev()
+                .filter(|it| it.ended_ms != 0)
+                .max_by_key(count);
             let oldest = oldest.ok_or(DynamoError::new(Exception::LimitExceeded, why))?;
             backend.replace_transfer(Some(oldest), None).await?;
         }
@@ -395,6 +407,8 @@ pub(crate) async fn import<B: Backend>(
     wanted.sse_enabled = encryption::read(backend, &creation).await? == Some(true);
     let mut import = IMPORT.prepare(backend, caller, &request, &bucket).await?;
     if import.table_id == 0 {
+        let access = caller.access.iter();
+        import.readable_tables = access.flat_map(|it| it.importable_tables()).collect();
         let mut record = awaiting_import(&wanted, &import.id);
         record.restore.iter_mut().for_each(|it| it.is_job = true);
         let table = add_to_catalog(backend, record, Exception::ResourceInUse).await?;

@@ -256,6 +256,7 @@ impl EventForwarder {
     /// Called every second: greets the others if there is something to say.
     pub fn tick(&self) {
         self.hub.peer_subscriptions.tick();
+        self.hub.report_losses(&*self.stores);
         let ask = self.hub.greeting();
         let PubSubRequest::Greet(greeting) = &ask else {
             return;

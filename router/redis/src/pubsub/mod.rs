@@ -6,13 +6,14 @@
 //! the message as a [`PubSubRequest`] and reply with a [`PubSubResponse`] ([`wire`]). They are asked for their
 //! subscriptions in the same way.
 //!
-//! Delivery is at most once, as in Redis: nothing is kept for a client that is not connected, and a
-//! message that finds no room on its way is lost. Invariant: the messages of one connection arrive
+//! Delivery is at most once, as in Redis: nothing is kept for a client that is not connected. A subscriber that has missed a
+//! message is disconnected ([`lost_messages`]). Invariant: the messages of one connection arrive
 //! in the order in which it published them, except for those that are lost.
 
 mod database_filter;
 pub mod events;
 pub mod invalidation_queue;
+mod lost_messages;
 pub mod outbox;
 pub mod registry;
 pub mod tracked_keys;
@@ -29,6 +30,7 @@ use crate::session::{ClientRegistry, ConnectionControl};
 use bytes::Bytes;
 use database_filter::ConfinedConnections;
 use events::PeerSubscriptions;
+use lost_messages::LostMessages;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::memory::is_safe;
 use rangekv_model_redis::acl::AllowedDatabases;
@@ -66,6 +68,7 @@ pub struct PubSubHub {
     /// Clients that see all commands, by id.
     pub monitors: Mutex<BTreeMap<u64, Arc<PubSubOutbox>>>,
     pub(crate) confined: ConfinedConnections,
+    lost: LostMessages,
 }
 
 /// Counters of a hub. They only grow.
@@ -76,6 +79,8 @@ struct PubSubCounters {
     dropped: AtomicU64,
     cut_off: AtomicU64,
     unreached: AtomicU64,
+    /// The seconds since the hub began.
+    seconds: AtomicU64,
 }
 
 /// The metrics of a hub at one moment.
@@ -252,8 +257,11 @@ impl PubSubHub {
             PubSubRequest::Unpause => self.pause.end(),
             PubSubRequest::Events(notes) => self.publish_events(notes.clone()),
             PubSubRequest::Written(keys) => self.caches.written(keys.clone(), &self.confined),
-            PubSubRequest::TakenOver(bounds) => self.caches.taken_over(bounds.clone()),
-            PubSubRequest::Flushed => self.caches.flushed(),
+            PubSubRequest::TakenOver(bounds) => {
+                self.caches.taken_over(bounds.clone(), &self.confined)
+            }
+            PubSubRequest::Flushed(db) => self.caches.flushed(*db, &self.confined),
+            PubSubRequest::Lost(channels) => self.cut_off_subscribers(channels),
             PubSubRequest::Command(line) => self.show_command(line),
         }
         // The request is carried out.

@@ -44,6 +44,8 @@ pub struct PubSubOutbox {
     thread: Arc<dyn ConnectionControl>,
     pub(crate) limit: OutboxLimit,
     counters: Arc<PubSubCounters>,
+    /// The hub's count of seconds when this was made.
+    since: u64,
     // Held for a push or for taking a few messages.
     waiting: Mutex<UndeliveredMessages>,
 }
@@ -67,6 +69,7 @@ impl PubSubOutbox {
         PubSubOutbox {
             thread,
             limit,
+            since: counters.seconds.load(Ordering::Relaxed),
             counters,
             waiting: Mutex::default(),
         }
@@ -125,7 +128,11 @@ impl PubSubOutbox {
         (waiting.messages.len(), waiting.bytes)
     }
 
-    /// Closes a connection that was above the soft limit for too long, or for whose message there is no memory.
+    pub(super) fn age_seconds(&self) -> u64 {
+        self.counters.seconds.load(Ordering::Relaxed) - self.since
+    }
+
+    /// Closes a connection that was above the soft limit for too long, or that can't get one of its messages.
     pub fn cut_off(&self) {
         let mut waiting = self.waiting.lock();
         if !waiting.closed {

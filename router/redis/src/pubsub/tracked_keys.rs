@@ -11,6 +11,7 @@ use super::database_filter::ConfinedConnections;
 use crate::session::ClientHandle;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rangekv_model_redis::acl::AclRights;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseSet};
 use rangekv_model_redis::script::memory_max;
 use rangekv_proto::varint;
@@ -206,9 +207,7 @@ impl TrackedKeys {
             };
             let wanted = all.iter().filter(|(key, author, db)| {
                 let is_own = *author != 0 && tracker.author == *author;
-                !is_own
-                    && prefixes.iter().any(|prefix| key.starts_with(prefix))
-                    && sees(tracker.client.id, *db, key)
+                !is_own && has_prefix(prefixes, key) && sees(tracker.client.id, *db, key)
             });
             let mut wanted: Vec<Bytes> = wanted.map(|(key, ..)| key.clone()).collect();
             wanted.dedup();
@@ -219,35 +218,34 @@ impl TrackedKeys {
     }
 
     /// Anything may have been written between the bounds of a range.
-    pub(super) fn taken_over(&self, mut bounds: Bytes) {
+    pub(super) fn taken_over(&self, mut bounds: Bytes, confined: &ConfinedConnections) {
         let (start, end) = (take_name(&mut bounds), take_name(&mut bounds));
         let (start, end) = (start.unwrap_or_default(), end.unwrap_or_default());
         let mut table = self.table.lock();
         let slots = slots_between(table.databases, &start, &end);
         table.stamp_all();
-        let here = table.keys.keys();
-        let here = here.filter(|key| {
+        let told = table.clients_of(DatabaseSet::touched_by(&start, &end), confined);
+        let is_here = |key: &[u8]| {
             let slot = keys::slot(key);
             slots.iter().any(|it| it.contains(&slot))
-        });
-        let here: Vec<Bytes> = here.cloned().collect();
-        for key in here {
-            if let Some(readers) = table.keys.remove(&key) {
-                table.tell(&key, readers);
-            }
+        };
+        for (key, readers) in table.take_readers(&told, is_here) {
+            table.tell(&key, readers);
         }
-        let listeners = table.clients.values();
+        let listeners = told.iter().map(|id| &table.clients[id]);
         let listeners = listeners.filter(|tracker| tracker.prefixes.is_some());
         listeners.for_each(|tracker| tracker.client.leave_change(None));
     }
 
-    /// All keys are being removed (`FLUSHALL`): every client hears of it.
-    pub(super) fn flushed(&self) {
+    /// The keys of a database, or of all, are being removed. Every client hears of it, unless its user is confined to other databases.
+    pub(super) fn flushed(&self, db: Option<u8>, confined: &ConfinedConnections) {
         let mut table = self.table.lock();
         table.stamp_all();
-        table.keys.clear();
-        for tracker in table.clients.values() {
-            tracker.client.leave_change(None);
+        let databases = db.map_or(DatabaseSet::ALL, |db| DatabaseSet::from_iter([db]));
+        let told = table.clients_of(databases, confined);
+        table.take_readers(&told, |_| true);
+        for id in told {
+            table.clients[&id].client.leave_change(None);
         }
     }
 
@@ -277,6 +275,12 @@ impl TrackedKeys {
     }
 }
 
+/// No prefix of a client begins with another one.
+fn has_prefix(prefixes: &BTreeSet<Bytes>, key: &Bytes) -> bool {
+    let nearest = prefixes.range::<Bytes, _>(..=key).next_back();
+    nearest.is_some_and(|prefix| key.starts_with(prefix))
+}
+
 fn take_name(from: &mut Bytes) -> Option<Bytes> {
     let length = usize::try_from(varint::take(from).ok()?).ok()?;
     (length <= from.len()).then(|| from.split_to(length))
@@ -289,6 +293,33 @@ fn stamp_index(key: &[u8]) -> usize {
 }
 
 impl TrackingTable {
+    /// The clients that may use any of `databases`.
+    fn clients_of(&self, databases: DatabaseSet, confined: &ConfinedConnections) -> BTreeSet<u64> {
+        let may_use = |rights: &AclRights| databases.iter().any(|db| rights.allow_database(db));
+        let clients = self.clients.keys().copied();
+        clients.filter(|id| confined.allows(*id, may_use)).collect()
+    }
+
+    /// Forgets that these clients have read some keys. Returns each key with those of them that had.
+    fn take_readers(
+        &mut self,
+        clients: &BTreeSet<u64>,
+        is_meant: impl Fn(&[u8]) -> bool,
+    ) -> Vec<(Bytes, BTreeSet<u64>)> {
+        let (mut taken, known) = (Vec::new(), &self.clients);
+        if clients.is_empty() {
+            return taken;
+        }
+        self.keys.retain(|key, readers| {
+            if is_meant(key) {
+                taken.push((key.clone(), &*readers & clients));
+                readers.retain(|id| !clients.contains(id) && known.contains_key(id));
+            }
+            !readers.is_empty()
+        });
+        taken
+    }
+
     /// Invalidates keys until the table is within its bounds.
     fn evict(&mut self, bytes_max: usize) {
         while (1..self.keys.len()).contains(&self.keys_max) || self.bytes > bytes_max {

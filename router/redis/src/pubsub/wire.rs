@@ -73,8 +73,10 @@ pub enum PubSubRequest {
     Written(Bytes),
     /// Bounds of a range in which anything may have been written.
     TakenOver(Bytes),
-    /// All keys are being removed.
-    Flushed,
+    /// All keys of this database are being removed; `None` = of all databases. Release 0.2.0 refuses a number, and its clients hear of each key.
+    Flushed(Option<u8>),
+    /// Messages of these channels have not arrived. Each has the seconds since its last lost message. An empty list stands for all channels.
+    Lost(Vec<(Bytes, u64)>),
     /// A line for `MONITOR`.
     Command(Bytes),
     /// Closes connections, and asks how many.
@@ -131,6 +133,7 @@ const RECEIVERS: u8 = 28;
 const KILL: u8 = 48;
 const UNBLOCK: u8 = 50;
 const REDIRECT: u8 = 52;
+const LOST: u8 = 54;
 const COUNT: u8 = 0;
 const NAMES: u8 = 1;
 const COUNTS: u8 = 2;
@@ -165,7 +168,11 @@ impl PubSubRequest {
             Self::Events(notes) => message(EVENTS, [notes]),
             Self::Written(lock_keys) => message(WRITTEN, [lock_keys]),
             Self::TakenOver(bounds) => message(TAKEN_OVER, [bounds]),
-            Self::Flushed => message(FLUSHED, []),
+            Self::Flushed(db) => message(FLUSHED, &db.map(|it| number(&it.into()))),
+            Self::Lost(channels) => {
+                let fields = channels.iter().flat_map(|it| [it.0.clone(), number(&it.1)]);
+                message(LOST, &Vec::from_iter(fields))
+            }
             Self::Command(line) => message(COMMAND, [line]),
             Self::Kill { asker, filter } => message(KILL, once(&number(asker)).chain(filter)),
             Self::Unblock { client, with_error } => {
@@ -222,7 +229,12 @@ impl PubSubRequest {
             (WRITTEN, 1) if !shard => Self::Written(fields.pop()?),
             (TAKEN_OVER, 1) if !shard => Self::TakenOver(fields.pop()?),
             (COMMAND, 1) if !shard => Self::Command(fields.pop()?),
-            (FLUSHED, 0) if !shard => Self::Flushed,
+            (FLUSHED, 0) if !shard => Self::Flushed(None),
+            (FLUSHED, 1) if !shard => Self::Flushed(Some(number(fields.pop()?)?.try_into().ok()?)),
+            (LOST, _) if !shard => {
+                let pair = |it: &[Bytes]| Some((it[0].clone(), number(it.get(1)?.clone())?));
+                Self::Lost(fields.chunks(2).map(pair).collect::<Option<_>>()?)
+            }
             (KILL, 3..) if !shard => Self::Kill {
                 asker: number(fields.remove(0))?,
                 filter: fields,
@@ -384,7 +396,9 @@ mod tests {
             PubSubRequest::Written(b("")),
             PubSubRequest::TakenOver(b("y")),
             PubSubRequest::Command(b("+")),
-            PubSubRequest::Flushed,
+            PubSubRequest::Flushed(None),
+            PubSubRequest::Flushed(Some(3)),
+            PubSubRequest::Lost(vec![("news".into(), 2)]),
             PubSubRequest::Kill {
                 asker: 1 << 52,
                 filter: vec![b("id"), b("7")],

@@ -70,6 +70,12 @@ impl StatisticsView for SnapshotWithStats {
         (listed_end, end.clone())
     }
 
+    fn estimates(&self, start: &Bytes, end: &Bytes, visit: &mut dyn FnMut(&[u8], RecordCounts)) {
+        for (id, bucket) in self.table.range(prefix_stats::touched(start, end)) {
+            prefix_stats::with_prefix(id, |prefix| visit(prefix, bucket.counts));
+        }
+    }
+
     fn due_keys(
         &self,
         start: &Bytes,

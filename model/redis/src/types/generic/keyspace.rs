@@ -56,7 +56,9 @@ pub(crate) fn rename(call: &mut CommandCall, if_absent: bool) -> CommandResult {
     }
     if destination != key {
         let before = call.kind_before_overwrite(&destination);
-        write_copy(call, &key, &destination, &value)?;
+        crate::eviction::renaming(call, &destination, |call| {
+            write_copy(call, &key, &destination, &value)
+        })?;
         call.delete(key);
         call.notify(EventClasses::GENERIC, "rename_from", 1);
         call.notify(EventClasses::GENERIC, "rename_to", 2);

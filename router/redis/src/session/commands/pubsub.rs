@@ -33,7 +33,7 @@ use rangekv_model_redis::table::action::{
     BroadcastCommand, ConnectionCommand, RouterAction, SubscriptionCommand, TransactionCommand,
 };
 use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
-use rangekv_proto::{PeerCall, Response, StoreId};
+use rangekv_proto::{Response, StoreId};
 use rangekv_router::stores::StoreSender;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::repeat;
@@ -257,7 +257,6 @@ impl Session {
         if others.is_empty() {
             return Ok(reply_format.reply(&answer, protocol));
         }
-        let ask = ask.encode();
         let asking = PeerQuery {
             answer,
             missing: others.len(),
@@ -265,11 +264,8 @@ impl Session {
             until_ms: now_ms + self.frontend.config.others_ms,
             reply_format,
         };
-        for store in others {
-            let message = PeerCall::PubSub(ask.clone());
-            let token = token::new(token::QUESTION, number, place);
-            stores.call(store, message, &self.sink, token);
-        }
+        let token = token::new(token::QUESTION, number, place);
+        hub.send(&others, &ask, stores, (&self.sink, token));
         Err(Box::new(asking))
     }
 

@@ -180,22 +180,19 @@ impl Session {
         }
     }
 
-    /// Tells all clients with caches to empty them, because all keys are about to be removed. What they read again before
+    /// Tells all clients with caches to empty them, because the keys of a database, or all, are about to be removed. What they read again before
     /// that is told key by key.
-    pub(crate) fn tell_flushed(&mut self, stores: &dyn StoreSender) {
-        self.frontend.pubsub.answer(&PubSubRequest::Flushed);
-        self.tell(&stores.others(), &PubSubRequest::Flushed, stores);
+    pub(crate) fn tell_flushed(&mut self, db: Option<u8>, stores: &dyn StoreSender) {
+        self.frontend.pubsub.answer(&PubSubRequest::Flushed(db));
+        self.tell(&stores.others(), &PubSubRequest::Flushed(db), stores);
     }
 
     /// Tells other nodes something. Nobody waits for the answers.
     pub(crate) fn tell(&self, others: &[StoreId], ask: &PubSubRequest, stores: &dyn StoreSender) {
-        let encoded = ask.encode();
         // No unanswered command has this number.
         let token = token::new(token::QUESTION, self.pipeline.first().wrapping_sub(1), 0);
-        for store in others {
-            let call = PeerCall::PubSub(encoded.clone());
-            stores.call(*store, call, &self.sink, token);
-        }
+        let hub = &self.frontend.pubsub;
+        hub.send(others, ask, stores, (&self.sink, token));
     }
 
     /// Takes in that the session has answered a command of a transaction. The messages behind that command may leave.

@@ -219,9 +219,18 @@ fn conflict(
         return switches("OPTIN/OPTOUT mode");
     }
     let overlaps = |a: &Bytes, b: &Bytes| a.starts_with(b) || b.starts_with(a);
-    for (at, prefix) in prefixes.iter().enumerate() {
-        let known = old.into_iter().flat_map(|old| &old.prefixes);
-        let known = known.map(|known| (known, "an existing"));
+    let known = old.into_iter().flat_map(|old| &old.prefixes);
+    // If any two overlap, two neighbours do. There may be 100,000.
+    let mut sorted = Vec::from_iter(known.clone().chain(prefixes));
+    sorted.sort_unstable();
+    let pairs = sorted.windows(2).filter(|it| overlaps(it[0], it[1]));
+    let suspects = BTreeSet::from_iter(pairs.flatten().copied());
+    for (at, prefix) in prefixes
+        .iter()
+        .enumerate()
+        .filter(|it| suspects.contains(it.1))
+    {
+        let known = known.clone().map(|known| (known, "an existing"));
         let others = prefixes[at + 1..].iter();
         let others = known.chain(others.map(|other| (other, "another provided")));
         for (other, which) in others {

@@ -248,7 +248,11 @@ impl Session {
             Some(spec) if is_never_queued(spec) => return None,
             // Redis checks subcommands before it queues a command, too.
             Some(spec) => match subcommands::check(spec, args) {
-                Ok(()) => refusal(spec, args, self.transaction.has_search),
+                Ok(()) => refusal(spec, args, self.transaction.has_search).or_else(|| {
+                    let (selected, own) = (self.transaction.selected, self.state.db);
+                    let db = selected.and_then(|it| own.layout.database(it));
+                    self.out_of_memory(db.unwrap_or(own), spec, args)
+                }),
                 Err(error) => Some(error.to_reply()),
             },
         };
@@ -318,11 +322,15 @@ impl Session {
         if transaction.failed || transaction.unconfirmed > 0 {
             return MultiStep::Reply(reply::error(ABORTED));
         }
-        let (full, mut db) = (self.frontend.node.full_databases(), context.db);
-        for (spec, queued) in transaction.queued.iter().take_while(|_| !full.is_empty()) {
+        let mut db = context.db;
+        for (spec, queued) in &transaction.queued {
             db = selected(db.layout, queued).unwrap_or(db);
-            if let Some(error) = rangekv_model_redis::eviction::refusal(full, db, spec, queued) {
-                return MultiStep::Reply(error);
+            if let Some(error) = self.out_of_memory(db, spec, queued) {
+                let why = [
+                    b"-EXECABORT Transaction discarded because of: ",
+                    &error[1..],
+                ];
+                return MultiStep::Reply(why.concat().into());
             }
         }
         let mut db = context.db;

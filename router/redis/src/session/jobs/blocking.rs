@@ -12,7 +12,8 @@
 //! during a leader change is not missed.
 //!
 //! As in Redis, a command that waits does not mind a key of another type. It gets `WRONGTYPE` only if there is something to
-//! take as well, as when the destination of a `BLMOVE` is a string.
+//! take as well, as when the destination of a `BLMOVE` is a string. The error does not say which key it means, so a move then asks
+//! for the lengths of both.
 
 use super::wait_queue::WaitTicket;
 use super::{blocking_read, gather, CommandJob, JobContext, JobInput, JobStep};
@@ -26,10 +27,14 @@ use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::blocking::{self, kind_of, may_block, sources};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::raw_reads;
+use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::range_answer::ReplyCategory;
 use rangekv_model_redis::reply;
+use rangekv_router::dispatch::CallOutcome;
 use rangekv_router::txn::run::TxnResult;
 use rangekv_router::txn::TxnCoordinator;
 use std::collections::BTreeMap;
@@ -75,7 +80,14 @@ pub(crate) struct BlockedWait {
     deferred: Option<TxnResult>,
     /// When there is something to do. It ends a run, even if leaders that are at work have given that more time.
     timer_ms: u64,
+    /// After a move's `WRONGTYPE`: the positions of the keys whose types are still to be read, last first.
+    unread_keys: &'static [usize],
+    is_reading_type: bool,
 }
+
+/// The positions of a move's keys among its arguments.
+const SOURCE: usize = 1;
+const DESTINATION: usize = 2;
 
 fn blocking_of(command: &mut PendingCommand) -> Option<&mut BlockingState> {
     command.state.as_mut()?.blocking.as_mut()
@@ -174,6 +186,8 @@ impl BlockedWait {
             let is_empty = ReplyCategory::of(reply) == ReplyCategory::Nothing;
             ticket.wait(client, since_ms, is_empty, now_ms);
         }
+        let is_wrong_move = blocking::moves(command.spec)
+            && reply.is_some_and(|it| ReplyCategory::of(it) == ReplyCategory::WrongType);
         CommandStage::running(BlockedWait {
             since_ms,
             until_ms,
@@ -181,7 +195,38 @@ impl BlockedWait {
             run: None,
             deferred: None,
             timer_ms: 0,
+            unread_keys: if is_wrong_move {
+                &[SOURCE, DESTINATION]
+            } else {
+                &[]
+            },
+            is_reading_type: false,
         })
+    }
+
+    /// Asks for the length of the list at an argument.
+    fn read_type(&mut self, at: usize, cx: &mut JobContext<'_>) -> JobStep {
+        let (db, key) = (cx.command.context.db, cx.command.args[at].clone());
+        let record_key = keys::record_key(db, &key);
+        let length = encode_command(RespVersion::Resp2, db, &["LLEN".into(), key]);
+        let deadline_ms = cx.now_ms + cx.frontend.config.deadline_ms;
+        (self.is_reading_type, self.timer_ms) = (true, u64::MAX);
+        let outcome = cx.read_page(record_key, length, deadline_ms);
+        outcome.map_or(JobStep::Running, |it| self.on_type(it))
+    }
+
+    /// Ends the wait if the destination has another type, and the source has not.
+    fn on_type(&mut self, outcome: CallOutcome) -> JobStep {
+        let is_wrong = |it: Bytes| ReplyCategory::of(&it) == ReplyCategory::WrongType;
+        (self.is_reading_type, self.timer_ms) = (false, 0);
+        self.unread_keys = match (self.unread_keys.last(), outcome.result.map(is_wrong)) {
+            (Some(&DESTINATION), Ok(true)) => &[SOURCE],
+            (Some(&SOURCE), Ok(false)) => {
+                return JobStep::Reply(CommandError::WrongType.to_reply())
+            }
+            _ => &[],
+        };
+        JobStep::Running
     }
 
     /// Asks the leaders of the command's keys to answer when there is something to take.
@@ -273,11 +318,14 @@ impl CommandJob for BlockedWait {
     }
 
     fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
-        let (JobInput::Transaction(token, response), Some(run)) = (heard, &mut self.run) else {
-            return JobStep::Running;
-        };
-        let ended = run.on_response(token, response, cx.io());
-        self.step(ended, cx)
+        match (heard, &mut self.run) {
+            (JobInput::Transaction(token, response), Some(run)) => {
+                let ended = run.on_response(token, response, cx.io());
+                self.step(ended, cx)
+            }
+            (JobInput::Call(outcome), _) if self.is_reading_type => self.on_type(outcome),
+            _ => JobStep::Running,
+        }
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
@@ -286,6 +334,11 @@ impl CommandJob for BlockedWait {
     }
 
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
+        match self.unread_keys.last() {
+            Some(_) if self.is_reading_type => return JobStep::Running,
+            Some(at) => return self.read_type(*at, cx),
+            None => {}
+        }
         if let Some(reply) = interruption(cx) {
             if let Some(run) = &mut self.run {
                 run.abandon(cx.io());

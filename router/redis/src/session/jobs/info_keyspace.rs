@@ -3,8 +3,8 @@
 //! Each range answers from its store's statistics, as for `DBSIZE`, and scans the slots that these lack. Connecting
 //! clients and dashboards request `INFO` often, so it visits a limited number of records. If these do not cover all
 //! slots, a database's total is estimated from the slots that were counted: keys are ordered by slot, and hashing spreads them
-//! evenly over the slots. The line `keyspace_sampled_slots` then has the least such number of slots. The estimate is
-//! far off where one `{tag}` has most of the keys.
+//! evenly over the slots. The line `keyspace_sampled_slots` then has the least such number of slots. A slot with
+//! very many keys, as under one `{tag}`, is not scanned: its range answers with the store's estimate.
 
 use crate::session::commands::info;
 use bytes::Bytes;

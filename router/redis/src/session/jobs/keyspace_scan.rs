@@ -31,6 +31,7 @@ use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::action::{KeyspaceCommand, RouterAction};
 use rangekv_model_redis::table::spec::{CommandScope, CommandSpec};
+use rangekv_router::cache::Routes;
 use rangekv_router::dispatch::CallOutcome;
 use rangekv_router::stores::StoreSender;
 use std::ops::{ControlFlow, Range};
@@ -206,6 +207,21 @@ impl KeyspaceScan {
         }
     }
 
+    /// Lets a `RANDOMKEY` begin at any of the known ranges of its database, if some of them begin inside a slot. A slot that fills ranges has
+    /// most of the keys.
+    fn spread_over(mut self, routes: &Routes, seed: u64) -> Self {
+        if let KeyspaceScanOp::Random { origin, .. } = &mut self.kind {
+            let (db, span) = (self.db, self.db.span());
+            let ranges = routes.span(&span.start, &span.end);
+            let starts = Vec::from_iter(ranges.iter().map(|it| (&it.range.start).max(&span.start)));
+            if starts.iter().any(|it| **it > db.slot_start(db.slot_at(it))) {
+                *origin = starts[(seed >> 32) as usize % starts.len()].clone();
+                self.at = origin.clone();
+            }
+        }
+        self
+    }
+
     /// Where the next page begins. The range that holds this key is asked for the page.
     pub fn at(&self) -> &Bytes {
         &self.at
@@ -262,7 +278,6 @@ impl KeyspaceScan {
                 let wanted = u32::try_from(*wanted).unwrap_or(u32::MAX);
                 keys(wanted.clamp(1, SLOT_PAGE_RECORDS), any, any)
             }
-            // An empty start lets the range choose by its own seed.
             KeyspaceScanOp::Random { .. } => vec![InternalCommand::Random.arg(), Bytes::new()],
             KeyspaceScanOp::Scan(scan) => keys(scan.page_records(), &scan.pattern, &scan.kind),
         };
@@ -375,11 +390,14 @@ impl KeyspaceScan {
         self.reply().map(PageOutcome::Reply)
     }
 
-    /// Takes in what a range answered to `RANDOMKEY`: a key, or that it has none.
+    /// Takes in what a range answered to `RANDOMKEY`: a key, that it has none, or that it must be asked again.
     fn take_random(&mut self, page: &Bytes, range_end: &Bytes) -> Option<PageOutcome> {
         let KeyspaceScanOp::Random { origin, wrapped } = &mut self.kind else {
             return None;
         };
+        if parse::int(page).is_some() {
+            return Some(PageOutcome::Again);
+        }
         if parse::bulk(page)?.is_some() {
             return Some(PageOutcome::Reply(page.clone()));
         }
@@ -437,6 +455,7 @@ impl KeyspaceScanJob {
             let bytes_max = session.frontend.config.keys_reply_bytes_max;
             let seed = session.next_seed();
             KeyspaceScan::new(command.spec, args, db, protocol, seed, bytes_max)
+                .map(|scan| scan.spread_over(session.calls.routes(), seed))
         } else {
             let insists = info::names(args, info::KEYSPACE);
             let mut metrics = KeyspaceCounts::new(insists, session.info_text(args, db));
@@ -459,8 +478,8 @@ impl KeyspaceScanJob {
         if !session.may_start(command, StartCondition::AllCalls) {
             return CommandStage::Waiting;
         }
-        if matches!(scan.kind, KeyspaceScanOp::Flush { .. }) {
-            session.tell_flushed(stores);
+        if let KeyspaceScanOp::Flush { all, .. } = scan.kind {
+            session.tell_flushed((!all).then_some(scan.db.number), stores);
             return CommandStage::running(FlushJob::new(scan));
         }
         CommandStage::running(KeyspaceScanJob { scan, is_due: true })

@@ -14,9 +14,8 @@
 //! a key depends on that key alone, not on its neighbours, which come and go. The key is returned once, unless a cursor
 //! is used twice.
 //!
-//! Bounds: a reply carries at most `max(COUNT, 4096)` keys beyond `COUNT`. With n keys in a
-//! slot (a database of 100 million has 6,100) a scan of that slot reads about n²/4096 keys:
-//! a million keys under one hash tag cost 244 passes over them; a greater `COUNT` divides that.
+//! Bounds: a reply carries at most `max(COUNT, 4096)` keys beyond `COUNT`, or an eighth of a larger slot, up to [`SHARE_KEYS_MAX`].
+//! So a million keys under one hash tag take about nine calls, each of which reads them all.
 //! Ordinals or prefixes of keys would be cheaper there, but an ordinal shifts when a key
 //! before it is deleted, and a prefix that fits into 48 bits does not tell such keys apart.
 
@@ -33,6 +32,9 @@ use std::ops::ControlFlow;
 
 /// Most keys of one slot that are returned at once if `COUNT` is smaller.
 const SLOT_KEYS_MAX: usize = 4096;
+/// A reply has one part in so many of a large slot, but at most so many keys.
+const SHARES: usize = 8;
+const SHARE_KEYS_MAX: usize = 1 << 18;
 /// Most records that one page visits.
 const PAGE_RECORDS_MAX: u32 = 10_000;
 /// Pages that find nothing to return, after which the client gets a new cursor.
@@ -65,6 +67,8 @@ enum ScanOrder {
         below: u64,
         found: BTreeMap<u64, Vec<Bytes>>,
         count: usize,
+        /// All keys of the slot that were read.
+        seen: usize,
     },
 }
 
@@ -136,7 +140,10 @@ impl ScanCall {
                 below,
                 found,
                 count,
+                seen,
             } => {
+                *seen += page.len();
+                self.keys_max = self.keys_max.max(SHARE_KEYS_MAX.min(*seen / SHARES));
                 for key in page {
                     let hash = hash(&key);
                     if keys::slot(&key) == self.slot && (*from..*below).contains(&hash) {
@@ -186,6 +193,7 @@ impl ScanOrder {
             below: HASH_MAX + 1,
             found: BTreeMap::new(),
             count: 0,
+            seen: 0,
         }
     }
 }

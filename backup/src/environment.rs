@@ -10,6 +10,9 @@ use futures::future::LocalBoxFuture;
 use rangekv_proto::StoreId;
 use std::future::Future;
 
+/// A store's error for a question that its release does not know.
+pub const UNKNOWN_CALL: &str = "a call of a newer version of rangekv";
+
 /// The result of a call, later.
 pub type CallFuture<T> = LocalBoxFuture<'static, Result<T, String>>;
 

@@ -29,6 +29,10 @@ pub enum Error {
     Refused(String),
 }
 
+/// The end of an error that [shuts a cluster out](Error::shuts_out).
+pub(crate) const SHUT_OUT: &str = "This cluster writes no more backups there. Stop one of the two, or give it its own --backup-to. \
+    Then run `rangekv backup reset` in this cluster";
+
 /// The result of this crate's functions.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -36,6 +40,16 @@ impl Error {
     /// Whether another try may succeed.
     pub fn is_passing(&self) -> bool {
         matches!(self, Error::Target(_) | Error::Cluster(_))
+    }
+
+    /// Whether a copy of the cluster writes to the archive, so that this cluster must not.
+    pub fn shuts_out(&self) -> bool {
+        matches!(self, Error::Refused(why) if why.ends_with(SHUT_OUT))
+    }
+
+    /// The error that [shuts a cluster out](Self::shuts_out), if this is its text.
+    pub fn of_shut_out(text: &str) -> Option<Error> {
+        Some(Error::Refused(text.into())).filter(Error::shuts_out)
     }
 
     /// Whether another key would read the object.

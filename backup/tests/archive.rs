@@ -300,21 +300,21 @@ fn a_listing_shows_objects_that_are_gone_or_cut_short() {
 
 #[test]
 fn clocks_that_were_wrong_misdate_only_their_own_points() {
-    for wrong in [1_005, 9_000] {
+    for wrong in [1_002, 9_000] {
         let target = Rc::default();
         let mut writer = writer(&target, "", 1, "").unwrap();
-        for (n, second) in (1..).zip([1_000, 1_025, 1_050, wrong, 1_052, 1_060]) {
+        for (n, second) in (1..).zip([1_000, 1_009, 1_018, wrong, 1_020, 1_028]) {
             writer.write(&keys::record_key(Database::new(0), b"key"), Some(&[n]));
             writer.point(second * 1_000, 1, 13, Catalog::default());
             block_on(writer.store(None)).unwrap();
         }
-        let found = [1_005, 1_030, 1_051, 1_055, 1_070].map(|second| restored(&target, "", second));
+        let found = [1_002, 1_012, 1_019, 1_023, 1_038].map(|second| restored(&target, "", second));
         assert_eq!(found, [1, 2, 3, 5, 6].map(Ok));
         assert_eq!(
             replay(&archive(&target, ""), None, &KeyMapping::Cluster)
                 .unwrap()
                 .0,
-            1_060_000
+            1_028_000
         );
     }
 }

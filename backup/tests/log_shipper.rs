@@ -75,8 +75,10 @@ impl SourceCluster for Store {
                     }],
                     time_ms: 1_000_000 + self.world.now_us() / 1_000,
                     cluster_version: ClusterVersion::CURRENT.0,
+                    records: None,
                 })
             }
+            question::Kind::FlushPoints(_) => answer::Kind::FlushPoints(Default::default()),
             question::Kind::Deletions(_) => answer::Kind::Deletions(Default::default()),
             question::Kind::Sums(_) if self.refuses_sums.get() => {
                 return Box::pin(ready(Err("no snapshot".into())))

@@ -81,7 +81,7 @@ impl ArchiveStorage for Memory {
 
 /// Its random numbers count up, in each thread. Its time passes only by sleeping.
 #[derive(Default)]
-pub struct Counting(Cell<u64>);
+pub struct Counting(Rc<Cell<u64>>);
 
 impl BackupEnvironment for Counting {
     fn now_us(&self) -> u64 {
@@ -89,8 +89,8 @@ impl BackupEnvironment for Counting {
     }
 
     fn sleep(&self, us: u64) -> LocalBoxFuture<'static, ()> {
-        self.0.set(self.0.get() + us);
-        Box::pin(ready(()))
+        let now_us = self.0.clone();
+        Box::pin(async move { now_us.set(now_us.get() + us) })
     }
 
     fn random(&self) -> u128 {

@@ -1,5 +1,5 @@
 //! What every node does for backups: it heeds what restores have closed, and knows the newest restore
-//! point. It answers the [`requests`] of backups, and stands still at their [`barriers`]. One node writes the [`continuous`] backup to
+//! point. It answers the [`requests`] of backups, and holds its writes at their [`barriers`]. One node writes the [`continuous`] backup to
 //! its [`storage`].
 //!
 //! Range 1 keeps these records (`pd/src/state/backups.rs`):
@@ -8,6 +8,7 @@
 //! status/continuous   ContinuousBackup: who runs the continuous backup, and how far it is
 //! status/single       StoredPoints: the last `rangekv backup create`
 //! status/requested    UInt64Value: counts the requests for a restore point
+//! flush-points        FlushPoints: see `flush_points.rs`
 //! table/ID            TableBackup: a backup of one table
 //! transfer/ID         TableTransfer: an import or export of a table
 //! consistency         no part of backups: see `consistency/record.rs`
@@ -15,6 +16,7 @@
 
 pub mod barriers;
 pub mod continuous;
+pub mod flush_points;
 mod lag;
 pub mod requests;
 pub mod storage;
@@ -70,6 +72,7 @@ pub struct BackupState {
     pub barriers: barriers::BackupBarriers,
     /// This node has the lease of the continuous backup.
     pub(crate) has_lease: AtomicBool,
+    flush_rates: flush_points::FlushRates,
 }
 
 /// The records `status/…`.
@@ -118,6 +121,7 @@ impl BackupState {
             status: Default::default(),
             barriers: Default::default(),
             has_lease: Default::default(),
+            flush_rates: Default::default(),
         }
     }
 

@@ -5,7 +5,6 @@
 //! through the router's [`StoreSender`](rangekv_router::stores::StoreSender). Archives and buckets are its
 //! [`ExternalStorage`](crate::backups::storage::ExternalStorage).
 
-use crate::backups::barriers::ActiveBarrier;
 use crate::rpc::{Peer, Rpc};
 use crate::trace::BackgroundSpan;
 use bytes::Bytes;
@@ -79,9 +78,6 @@ pub trait LocalMachine: Send + Sync {
 
     /// Adds a request to the worker's mailbox, even if memory is short. Its token is 0.
     fn request(&self, request: Request, sink: Arc<dyn ReplySink>);
-
-    /// Has the worker [begin](ActiveBarrier::begin) this before anything else, and do nothing until it has dropped it.
-    fn stand_still(&self, standstill: ActiveBarrier);
 
     /// Blocks for as long as a page of a backup with so many bytes should yield to clients.
     fn throttle_backup(&self, bytes: u64, is_urgent: bool);

@@ -14,7 +14,6 @@ use hyper_util::rt::TokioIo;
 use prost::Message;
 use rangekv_net::dial::Dialer;
 use rangekv_net::tls::HTTP1;
-use rangekv_node::backups::barriers::ActiveBarrier;
 use rangekv_node::rpc::{Peer, Rpc};
 use rangekv_node::trace::BackgroundSpan;
 use rangekv_node::world::{LocalMachine, LocalTask, World};
@@ -189,19 +188,6 @@ impl LocalMachine for RealMachine {
 
     fn request(&self, request: rangekv_proto::Request, sink: Arc<dyn ReplySink>) {
         self.mailbox.request(request, sink, 0);
-    }
-
-    /// That time counts neither as a slow worker nor as waiting clients.
-    fn stand_still(&self, mut standstill: ActiveBarrier) {
-        let mailbox = self.mailbox.clone();
-        let inspect = move |worker: &_| {
-            if standstill.begin(worker) {
-                standstill.is_released_within(standstill.limit);
-            }
-            drop(standstill);
-            mailbox.excuse_waiting();
-        };
-        self.mailbox.push_first(Event::Inspect(Box::new(inspect)));
     }
 
     fn throttle_backup(&self, bytes: u64, is_urgent: bool) {

@@ -119,6 +119,10 @@ pub enum Event {
     },
     /// Somebody looks at the whole store between two rounds. The worker stands still until the function returns.
     Inspect(Inspection),
+    /// Begins a backup's barrier, which lasts for at most so many nanoseconds. The function is called when the writes under way are applied.
+    Hold(u64, Inspection),
+    /// Calls the function, and ends the barrier.
+    Release(Inspection),
 }
 
 /// See [`Event::Inspect`].

@@ -17,7 +17,12 @@ impl Archive {
             )));
         };
         let archive = newest.object.archive;
-        let Some(before) = deletion.before.filter(|it| it.archive == archive) else {
+        let own = newest.object.flush_points.get(&deletion.flush_point);
+        let Some(before) = own
+            .copied()
+            .or(deletion.before)
+            .filter(|it| it.archive == archive)
+        else {
             (self.warn)("the backup had not reached the node of this event yet, so the point is chosen by the clocks".into());
             return Ok(deletion.began_ms.saturating_sub(2 * OFF_MS));
         };

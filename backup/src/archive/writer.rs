@@ -8,9 +8,10 @@
 //!   it knows to have been used.
 
 use super::{name_of, object_codec, Archive, DAMAGED, MARKER, SEARCH_READS_MAX};
+use crate::deletions::DELETIONS_MAX;
 use crate::environment::BackupEnvironment;
 use crate::pb::{
-    ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, Span,
+    ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, PointId, Span,
     Verification, Window,
 };
 use crate::{writes, Error, Result};
@@ -23,7 +24,7 @@ const MARKER_TEXT: &str =
     The numbered files build on each other: don't remove or change any of them.\n";
 
 /// Points that are further apart have a gap between them, and lie in different windows, ms.
-pub const GAP_MS: u64 = 30_000;
+pub const GAP_MS: u64 = 10_000;
 
 /// Appends objects to an archive, in the order of their numbers.
 pub struct ArchiveWriter {
@@ -247,6 +248,29 @@ impl ArchiveWriter {
         }
     }
 
+    /// The newest restore point, which was just appended.
+    pub fn newest_point(&self) -> PointId {
+        PointId {
+            archive: self.open.archive,
+            object: self.number(),
+            time_ms: self.newest_ms(),
+        }
+    }
+
+    /// Notes that `point` is the restore point for the flush's point with this id.
+    pub fn name_flush_point(&mut self, id: u64, point: PointId) {
+        let index = &mut self.open;
+        // The events of the latest ones may be yet to come.
+        let is_listed = |id: &u64| index.deletions.iter().any(|it| it.flush_point == *id);
+        let mut unlisted = Vec::from_iter(index.flush_points.clone());
+        unlisted.retain(|it| !is_listed(&it.0));
+        unlisted.sort_by_key(|(_, it)| (it.object, it.time_ms));
+        for (id, _) in unlisted.iter().rev().skip(DELETIONS_MAX) {
+            index.flush_points.remove(id);
+        }
+        index.flush_points.insert(id, point);
+    }
+
     fn end_batch(&mut self) {
         let (cleared, writes) = std::mem::take(&mut self.batch);
         if !cleared.is_empty() || !writes.is_empty() {
@@ -343,6 +367,7 @@ impl ArchiveWriter {
         index.verifications.retain(|it| it.full_backup >= kept);
         let is_kept = |it: &Deletion| it.before.is_none_or(|point| point.object >= kept);
         index.deletions.retain(is_kept);
+        index.flush_points.retain(|_, it| it.object >= kept);
         index.damaged.retain(|number| *number >= kept);
         while index.keys.range(..=kept).count() > 1 {
             index.keys.pop_first();

@@ -3,7 +3,7 @@
 use super::LogShipper;
 use crate::deletions::{add, DELETIONS_MAX};
 use crate::environment::CallFuture;
-use crate::pb::{answer, question, Deletion, PointId};
+use crate::pb::{answer, question, Deletion};
 use futures::future::select;
 use futures::stream::{FuturesUnordered, StreamExt};
 use rangekv_proto::StoreId;
@@ -22,11 +22,7 @@ impl LogShipper {
     /// Follows a new point. Waits for a twentieth of a step at most: later answers count the next time.
     pub(super) async fn collect_deletions(&mut self) {
         let (writer, DeletionReports { asked, known }) = (&mut self.sink.writer, &mut self.reports);
-        let point = PointId {
-            archive: writer.index().archive,
-            object: writer.number(),
-            time_ms: writer.newest_ms(),
-        };
+        let point = writer.newest_point();
         for &store in &self.stores {
             let call = self.source.ask(store, question::Kind::Deletions(point));
             asked.push(Box::pin(async move { Ok((store, call.await?)) }));

@@ -24,6 +24,9 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
+/// The end of the reason why a full backup was given up.
+const BEGUN_ANEW: &str = ". A new full backup was begun";
+
 /// The pause between two listings grows by this for each object, up to five minutes, µs.
 const LISTING_US: (u64, u64) = (5_000, 300_000_000);
 
@@ -51,7 +54,7 @@ pub(super) struct ArchiveTasks {
     tidying: Task<PruneOutcome>,
     /// Also yields an older object that can't be read.
     verifying: Task<(Verification, Checksums, Option<ObjectFault>)>,
-    /// Stores stand still for the log shipper, so its thread must decode no object.
+    /// Stores hold their writes for the log shipper, so its thread must decode no object.
     pub is_paused: bool,
 }
 
@@ -60,6 +63,10 @@ pub(super) struct ArchiveTasks {
 pub(super) struct ArchiveMaintenance {
     pub tasks: Rc<RefCell<ArchiveTasks>>,
     tidy_us: u64,
+    /// Since when the target has refused all objects.
+    refused_since_us: Option<u64>,
+    /// The last listing has begun because of that.
+    has_made_room: bool,
     verify_us: u64,
     /// The first object of the last listing.
     oldest: u64,
@@ -168,6 +175,19 @@ impl LogShipper {
         state.given_up.clone().or(unverified).or(untidy)
     }
 
+    /// Why the last full backup was given up, until a later one is verified.
+    pub fn given_up(&self) -> Option<&str> {
+        self.maintenance.given_up.as_deref()
+    }
+
+    /// Takes over what an earlier log shipper had [given up](Self::given_up), if its last `failure` begins with that. It may have ended
+    /// before the archive knew.
+    pub fn inherit(&mut self, failure: &str) {
+        if let Some((why, _)) = failure.split_once(BEGUN_ANEW) {
+            self.maintenance.given_up = Some(format!("{why}{BEGUN_ANEW}"));
+        }
+    }
+
     /// Waits for the verification that the last step has begun, and stores it. For a log shipper that ends at its first point.
     pub async fn await_verification(&mut self) -> Result<()> {
         poll_fn(|context| poll(&mut self.maintenance.tasks.borrow_mut().verifying, context)).await;
@@ -203,10 +223,16 @@ impl LogShipper {
             self.maintenance.tidy_us = now_us + pause_us.max(self.settings.tidy_every_us);
             self.maintenance.tidy_error = tidied.and_then(|it| self.take_tidied(it)).err();
         }
-        let is_due = matches!(tidying, MaybeDone::Gone) && now_us >= self.maintenance.tidy_us;
+        let since_us = &mut self.maintenance.refused_since_us;
+        *since_us = may_be_full.then(|| since_us.unwrap_or(now_us));
+        let lacks_room = since_us.is_some_and(|it| now_us >= it + self.settings.store_every_us);
+        let is_urgent = lacks_room && !self.maintenance.has_made_room;
+        let is_due =
+            matches!(tidying, MaybeDone::Gone) && (is_urgent || now_us >= self.maintenance.tidy_us);
         if let Some(keep_ms) = self.settings.keep_ms.filter(|_| is_due) {
-            // A restore that runs may still need what was promised when it began.
-            let kept_ms = keep_ms.saturating_add(keep_ms.min(DAY_MS));
+            self.maintenance.has_made_room = lacks_room;
+            // A restore that runs may still need what was promised when it began. New points matter more.
+            let kept_ms = keep_ms.saturating_add(keep_ms.min(DAY_MS) * u64::from(!lacks_room));
             let from_ms = self.sink.writer.uptime_ms().checked_sub(kept_ms);
             let work = tidy(
                 (self.archive.clone(), self.world.clone()),
@@ -275,7 +301,7 @@ impl LogShipper {
 
     /// Makes no point until a new full backup is complete.
     pub(super) fn begin_anew(&mut self, why: String) {
-        let why = Some(format!("{why}. A new full backup was begun"));
+        let why = Some(format!("{why}{BEGUN_ANEW}"));
         (self.maintenance.given_up, self.maintenance.incident) = (why.clone(), why);
         (self.full_backups.full_backup, self.due.store_us) = (0, 0);
         self.begin_full_backup();

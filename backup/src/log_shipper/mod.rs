@@ -15,19 +15,24 @@
 pub(crate) mod consistent_point;
 mod deletions;
 pub(crate) mod entries;
+pub mod flush_points;
 mod maintenance;
 mod sink;
 
-use self::consistent_point::{descriptor, ConsistentPoint};
+pub use self::consistent_point::{barrier_period_us, BARRIER_MAX_US};
+pub use self::sink::point_records;
+
+use self::consistent_point::{descriptor, ConsistentPoint, PointTaker};
 use self::entries::{RangeLogReader, SeenRangeStates};
 use self::maintenance::ArchiveMaintenance;
 use self::sink::ArchiveSink;
 use crate::archive::writer::{ArchiveWriter, GAP_MS};
 use crate::archive::Archive;
 use crate::environment::{BackupEnvironment, SourceCluster};
+use crate::error::SHUT_OUT;
 use crate::pb::{
-    answer, checkpoint, question, Checkpoint, Description, Led, Page, ReadPage, Span, StoredPoints,
-    Window,
+    answer, checkpoint, question, Barrier, Checkpoint, Description, Led, Page, ReadPage, Span,
+    StoredPoints, Window,
 };
 use crate::spans::{span, DisjointSpans};
 use crate::{Error, Result};
@@ -39,11 +44,8 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::rc::Rc;
 
-/// At first a store stands still for this long at most, µs. After a failed consistent point the limit doubles, and after a quick one it falls again.
-const BARRIER_MIN_US: u64 = 10_000;
-
-/// The longest barrier that a store grants, µs.
-pub const BARRIER_MAX_US: u64 = 80_000;
+/// After a fork, the archive must have had no other writer for so many times the time between two objects.
+const QUIET_OBJECTS: u64 = 4;
 
 /// The pause before a hurried consistent point, and the least one after a failed consistent point, µs.
 const PAUSE_MIN_US: u64 = 100_000;
@@ -58,7 +60,7 @@ const DESCRIBE_EVERY_US: u64 = 10_000_000;
 const SEEN_MAX: usize = 4_096;
 
 /// The status has so many of the latest gaps.
-const GAPS_MAX: usize = 32;
+const GAPS_MAX: usize = 256;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -97,7 +99,7 @@ impl Settings {
             resumes: false,
             keep_ms: None,
             point_every_us: 1_000_000,
-            store_every_us: 7_500_000,
+            store_every_us: 5_000_000,
             tidy_every_us: 10_000_000,
             verify_every_us: Some((30_000_000, DAY_MS * 1_000)),
             object_bytes: 8 << 20,
@@ -158,7 +160,9 @@ pub struct LogShipper {
     /// The rest of the checkpoint: its consistent point and its spans are empty.
     full_backups: Checkpoint,
     due: ShipperSchedule,
-    barrier_us: u64,
+    points: PointTaker,
+    /// The last step has ended well. Otherwise the next one reads no page, so that the points of flushes since then stay usable.
+    is_in_step: bool,
     /// Tries in a row that gave no consistent point.
     failures: u32,
     metrics: LogShipperMetrics,
@@ -168,6 +172,9 @@ pub struct LogShipper {
     trusts_followers: bool,
     maintenance: ArchiveMaintenance,
     reports: deletions::DeletionReports,
+    flushes: flush_points::KnownFlushPoints,
+    /// A fork is the work of a clone, because this process was making restore points a moment ago.
+    pub is_incumbent: bool,
 }
 
 /// The keys of a range's locks and data.
@@ -235,12 +242,15 @@ impl LogShipper {
             seen: seen.map(|it| (it.range, it.index, it.timeline)).collect(),
             full_backups,
             due: ShipperSchedule::default(),
-            barrier_us: BARRIER_MIN_US,
+            points: PointTaker::default(),
+            is_in_step: false,
             failures: 0,
             metrics: LogShipperMetrics::default(),
             trusts_followers: true,
             maintenance: ArchiveMaintenance::default(),
             reports: Default::default(),
+            flushes: Default::default(),
+            is_incumbent: false,
         };
         if !bugs::active(Bug::LocksNotReadAgain) {
             log_shipper.gaps.add(sink::in_memory());
@@ -334,6 +344,7 @@ impl LogShipper {
     }
 
     async fn read_to_next_point(&mut self, hurry: bool) -> Result<bool> {
+        let is_in_step = std::mem::take(&mut self.is_in_step);
         let stored = self.sink.writer.retry().await;
         self.keep_up(stored.is_err());
         if stored.is_err() {
@@ -346,7 +357,9 @@ impl LogShipper {
             self.due.describe_us = self.world.now_us() + DESCRIBE_EVERY_US;
         }
         let hurry_point = hurry || !self.gaps.is_empty();
-        self.read_pages(hurry_point).await?;
+        if is_in_step {
+            self.read_pages(hurry_point).await?;
+        }
         let due_us = if hurry_point {
             self.due.hurried_point_us
         } else {
@@ -356,6 +369,9 @@ impl LogShipper {
         self.world.sleep(pause_us).await;
         let pins = self.wants_verification();
         let point = self.take_consistent_point(pins).await?;
+        if self.settings.resumes {
+            self.pass_flush_points(&point).await?;
+        }
         self.read_entries(point).await?;
         if bugs::active(Bug::PageAfterPoint) {
             self.read_pages(true).await?;
@@ -365,11 +381,14 @@ impl LogShipper {
             self.collect_deletions().await;
         }
         let is_first = is_point && self.metrics.points == 1;
+        // If points are far apart, the next one would be late for its object.
+        let is_due = self.world.now_us().max(self.due.point_us) >= self.due.store_us;
         if is_point && pins {
             self.begin_verification().await?;
-        } else if is_first || is_point && hurry || self.world.now_us() >= self.due.store_us {
+        } else if is_first || is_point && hurry || is_due {
             self.store().await?;
         }
+        self.is_in_step = true;
         Ok(is_point)
     }
 
@@ -455,29 +474,28 @@ impl LogShipper {
     async fn take_consistent_point(&mut self, pins: bool) -> Result<ConsistentPoint> {
         let began_us = self.world.now_us();
         self.maintenance.tasks.borrow_mut().is_paused = true;
-        let (source, world) = (&*self.source, &*self.world);
-        let point =
-            consistent_point::take(source, world, &self.stores, self.barrier_us, pins).await;
+        let wanted = Barrier {
+            pins,
+            ..Barrier::default()
+        };
+        let ways = (&*self.source, &*self.world);
+        let point = self.points.take(ways, &self.stores, wanted).await;
         self.maintenance.tasks.borrow_mut().is_paused = false;
-        let now_us = self.world.now_us();
+        let (now_us, period_us) = (self.world.now_us(), barrier_period_us(self.points.held_us));
         if point.is_ok() {
-            if now_us - began_us < self.barrier_us / 4 {
-                self.barrier_us -= self.barrier_us / 8;
-            }
             self.failures = 0;
-            self.due.point_us = began_us + self.settings.point_every_us;
+            self.due.point_us = began_us + self.settings.point_every_us.max(period_us);
             self.due.hurried_point_us = self.due.point_us.min(now_us + PAUSE_MIN_US);
         } else {
-            self.barrier_us *= 2;
-            // Clients pay for each try, also while a range has no majority for hours.
-            let pause_us = PAUSE_MIN_US << (self.failures / 2).min(4);
+            // Clients pay for each barrier, also if all fail for hours. The first few failures must not cost the RPO.
+            let doublings = (self.failures / 2).min(4);
+            let pause_us = (PAUSE_MIN_US.max(period_us / 8)) << doublings;
             // Two log shippers whose barriers have met must not meet again.
             let pause_us = pause_us + self.world.random() as u64 % PAUSE_MIN_US;
             self.failures += 1;
             (self.due.point_us, self.due.hurried_point_us) = (now_us + pause_us, now_us + pause_us);
             self.due.describe_us = 0;
         }
-        self.barrier_us = self.barrier_us.clamp(BARRIER_MIN_US, BARRIER_MAX_US);
         point.map_err(Error::Cluster)
     }
 
@@ -497,11 +515,13 @@ impl LogShipper {
             self.store_if_full().await?;
         }
         if let Some(range) = logs.forked.filter(|_| !bugs::active(Bug::ForkIgnored)) {
+            if !self.is_incumbent {
+                self.await_quiet_archive().await?;
+            }
             self.sink.writer.fork();
             self.trusts_followers = false;
             self.begin_anew(format!(
-                "the cluster is on another timeline than the archive: range {range} does not continue it, as after a rollback of disks, or \
-                 while a clone of the cluster writes to the same target"
+                "the cluster is on another timeline than the archive: range {range} does not continue it, as after a rollback of disks"
             ));
         }
         self.seen.clear();
@@ -510,6 +530,27 @@ impl LogShipper {
         self.gaps.extend(gaps.iter());
         self.gaps.remove(&sink::excluded());
         self.last_point = point;
+        Ok(())
+    }
+
+    /// Fails if the other timeline goes on: this cluster was then not rolled back, but is a clone (one-timeline-writes).
+    async fn await_quiet_archive(&self) -> Result<()> {
+        let (newest, every_us) = (self.sink.writer.number() - 1, self.settings.store_every_us);
+        for _ in 0..QUIET_OBJECTS {
+            self.world.sleep(every_us).await;
+            if self
+                .archive
+                .list(newest)
+                .await?
+                .keys()
+                .any(|it| *it > newest)
+            {
+                let name = self.archive.name();
+                return Err(Error::Refused(format!(
+                    "another cluster with the same id writes to {name}, so one of the two is a clone. {SHUT_OUT}"
+                )));
+            }
+        }
         Ok(())
     }
 
@@ -527,7 +568,8 @@ impl LogShipper {
             return Ok(false);
         }
         self.sink.point(&self.last_point, state.full_backup)?;
-        self.metrics.points += 1;
+        self.flushes.last_restore_point = Some(self.sink.writer.newest_point());
+        (self.metrics.points, self.is_incumbent) = (self.metrics.points + 1, false);
         if let Some(keep_ms) = self.settings.keep_ms.filter(|_| !is_verifying) {
             let is_old = time_ms >= state.full_backup_ms + keep_ms.min(7 * DAY_MS);
             let bytes_min = self.settings.full_backup_after_bytes;

@@ -5,24 +5,29 @@
 //! Invariant (settled-at-each-point): a restore point ends with the new values in the locks of all transactions that are
 //! committed at its consistent point. Their `Commit` writes the same values again later.
 
-use super::consistent_point::ConsistentPoint;
+use super::consistent_point::{descriptor, ConsistentPoint};
 use crate::archive::writer::ArchiveWriter;
 use crate::closed_scopes;
-use crate::pb::{Catalog, Span};
+use crate::pb::{Catalog, Led, Span};
 use crate::spans::span;
 use crate::writes::{self, Write};
 use crate::{Error, Result};
 use bytes::Bytes;
 use prost::Message;
+use rangekv_model::eval::continue_if;
 use rangekv_model::hashed_spans::STREAM_TAG;
 use rangekv_pd::keys::{METADATA, PLACEMENT_END, TABLES, TABLES_END};
 use rangekv_proto::internal::{LockRecord, MetadataSet, TableRecord};
 use rangekv_proto::settings::last_database;
 use rangekv_store::bugs::{self, Bug};
+use rangekv_store::engine::AppliedState;
 use rangekv_store::meta::{LOCKS_START, USER_END, USER_START};
 use rangekv_store::payload;
 use rangekv_store::txn_records::{self, Attempt};
 use std::collections::BTreeMap;
+
+/// A point with more locks, users and tables does not fit into a record of range 1.
+const POINT_RECORDS_BYTES_MAX: usize = 512 << 10;
 
 /// Sends clients' writes to the archive, and keeps locks and range 1 in memory.
 pub(super) struct ArchiveSink {
@@ -108,46 +113,90 @@ impl ArchiveSink {
 
     /// Makes `point` a restore point. All up to the consistent point has been written.
     pub fn point(&mut self, point: &ConsistentPoint, full_backup: u64) -> Result<()> {
-        let catalog = self.catalog()?;
-        if !bugs::active(Bug::LocksNotSettled) {
-            self.write_all(self.committed()?);
-        }
-        self.writer
-            .point(point.time_ms, full_backup, point.cluster_version, catalog);
+        self.append_point(point, full_backup, settle(&self.memory)?);
         Ok(())
     }
 
-    fn catalog(&self) -> Result<Catalog> {
-        let metadata = self.memory.get(METADATA).cloned().unwrap_or_default();
-        let metadata = MetadataSet::decode(metadata).map_err(|_| damaged("the record of users"))?;
-        let mut records = metadata.records;
-        let restores = closed_scopes::restores(&records).into_values();
-        let scopes = Vec::from_iter(restores.filter_map(|it| it.scope));
-        if scopes.iter().any(|scope| scope.is_cluster) {
-            let why = "the cluster is being restored, so it has no restore points of its own";
-            return Err(Error::Cluster(why.into()));
+    /// As [`point`](Self::point), with the result of [`settle_flush`].
+    pub fn append_point(
+        &mut self,
+        point: &ConsistentPoint,
+        full_backup: u64,
+        (catalog, committed): (Catalog, Vec<Write>),
+    ) {
+        if !bugs::active(Bug::LocksNotSettled) {
+            self.write_all(committed);
         }
-        let closed = scopes.iter().map(closed_scopes::databases);
-        let loading = closed_scopes::scope_of_databases(closed.flat_map(|it| it.iter()).collect());
-        let databases = u32::from(last_database(&records)) + 1;
-        records.retain(|name, _| closed_scopes::is_user(name));
-        let keys = Bytes::from(TABLES)..Bytes::from(TABLES_END);
-        let decode = |(_, record): (_, &Bytes)| TableRecord::decode(record.clone());
-        let tables: Result<_, _> = self.memory.range(keys).map(decode).collect();
-        Ok(Catalog {
-            tables: tables.map_err(|_| damaged("a table's record"))?,
-            users: records,
-            closed_databases: loading.databases,
-            closed_listed_databases: loading.listed_databases,
-            has_separate_databases: true,
-            databases,
-        })
+        self.writer
+            .point(point.time_ms, full_backup, point.cluster_version, catalog);
     }
 
     /// See [`committed`].
     pub fn committed(&self) -> Result<Vec<Write>> {
         committed(&self.memory)
     }
+}
+
+/// The records of these ranges that a restore point needs besides their data, as in [`writes`]. `None` if they are too many. Blocks.
+pub fn point_records(ranges: &[Led], states: &BTreeMap<u64, AppliedState>) -> Option<Bytes> {
+    let mut records = Vec::new();
+    for range in ranges.iter().map(descriptor) {
+        let [locks, _] = super::spans_of(&range);
+        let catalog = [
+            span(METADATA, [METADATA, &[0]].concat()),
+            span(TABLES, TABLES_END),
+        ];
+        let spans = catalog.iter().filter(|it| range.contains(&it.start));
+        states.get(&range.id.0)?(&mut |view| {
+            for Span { start, end } in spans.clone().chain([&locks]) {
+                view.scan(start, end, &mut |key, record| {
+                    writes::put(&mut records, key, Some(record));
+                    continue_if(records.len() <= POINT_RECORDS_BYTES_MAX)
+                });
+            }
+        });
+    }
+    (records.len() <= POINT_RECORDS_BYTES_MAX).then(|| records.into())
+}
+
+/// As [`settle`], for a point that has its own [records](point_records).
+pub(super) fn settle_flush(point: &ConsistentPoint) -> Result<(Catalog, Vec<Write>)> {
+    let (mut memory, records) = (BTreeMap::new(), point.records.clone().unwrap_or_default());
+    let add = |(key, value): Write| memory.extend(value.map(|value| (key, value)));
+    writes::decode(records, add).ok_or_else(|| damaged("the point of a flush"))?;
+    settle(&memory)
+}
+
+/// The catalog of a point with these records, and the writes of its committed transactions.
+fn settle(memory: &BTreeMap<Bytes, Bytes>) -> Result<(Catalog, Vec<Write>)> {
+    Ok((catalog(memory)?, committed(memory)?))
+}
+
+fn catalog(memory: &BTreeMap<Bytes, Bytes>) -> Result<Catalog> {
+    let metadata = memory.get(METADATA).cloned().unwrap_or_default();
+    let metadata = MetadataSet::decode(metadata).map_err(|_| damaged("the record of users"))?;
+    let mut records = metadata.records;
+    let restores = closed_scopes::restores(&records).into_values();
+    let scopes = Vec::from_iter(restores.filter_map(|it| it.scope));
+    if scopes.iter().any(|scope| scope.is_cluster) {
+        let why = "the cluster is being restored, so it has no restore points of its own";
+        return Err(Error::Cluster(why.into()));
+    }
+    let closed = scopes.iter().map(closed_scopes::databases);
+    let loading = closed_scopes::scope_of_databases(closed.flat_map(|it| it.iter()).collect());
+    let databases = u32::from(last_database(&records)) + 1;
+    records.retain(|name, _| closed_scopes::is_user(name));
+    let keys = Bytes::from(TABLES)..Bytes::from(TABLES_END);
+    let decode = |(_, record): (_, &Bytes)| TableRecord::decode(record.clone());
+    let tables: Result<_, _> = memory.range(keys).map(decode).collect();
+    Ok(Catalog {
+        tables: tables.map_err(|_| damaged("a table's record"))?,
+        users: records,
+        closed_databases: loading.databases,
+        closed_listed_databases: loading.listed_databases,
+        has_separate_databases: true,
+        databases,
+    })
 }
 
 /// The new values in the locks of committed transactions. A transaction is committed if its head's record is there, and each

@@ -269,6 +269,9 @@ async fn create(
     ))
 }
 
+/// A point that is dated further ahead of this machine's clock has a wrong date.
+const CLOCK_ERROR_MS: u64 = 30_000;
+
 /// The times that can be restored, what they need, and what is lost.
 fn contents_report(from: &ArchiveLocation, contents: &ArchiveContents) -> Report {
     let (index, now_ms) = (&contents.newest.object, clock::wall_ms());
@@ -295,7 +298,7 @@ fn contents_report(from: &ArchiveLocation, contents: &ArchiveContents) -> Report
     };
     let row = |run: &Window| {
         let points = match run.first_ms {
-            ms if ms > now_ms + GAP_MS => "dated by a wrong clock",
+            ms if ms > now_ms + CLOCK_ERROR_MS => "dated by a wrong clock",
             ms if ms == run.last_ms => "one",
             _ => "about one a second",
         };
@@ -326,6 +329,11 @@ fn contents_report(from: &ArchiveLocation, contents: &ArchiveContents) -> Report
             duration(now_ms.saturating_sub(newest.last_ms))
         ),
     };
+    let mut gaps = Vec::from_iter(runs.windows(2).map(|it| (it[0].last_ms, it[1].first_ms)));
+    gaps.retain(|(from_ms, to_ms)| from_ms + GAP_MS < *to_ms);
+    for gap in &gaps {
+        text += &format!("\nThere is a {}.", crate::ctl::table::gap_text(*gap));
+    }
     let windows = contents.windows.iter().rev();
     let mut sound = windows.filter(|it| !contents.faults.contains_key(&it.full_backup));
     let verified = sound.find_map(|it| verifications_of(index, it.full_backup).last());
@@ -350,6 +358,7 @@ fn contents_report(from: &ArchiveLocation, contents: &ArchiveContents) -> Report
     let json = json!({
         "target": from.to_string(), "cluster": cluster, "objects": objects, "bytes": size,
         "windows": runs.iter().map(window).collect::<Json>(), "proven": verified.map(|it| time_text(it.time_ms)), "faults": lost,
+        "gaps_ms": gaps,
     });
     (text, json)
 }
@@ -378,7 +387,8 @@ async fn prune(
     let now_ms = clock::wall_ms();
     let from_ms = now_ms.saturating_sub(keep.as_millis().try_into().unwrap_or(u64::MAX));
     let progress = |done, total| display.set(done, total);
-    let (objects, size) = verify::prune(&archive, (from_ms, now_ms + GAP_MS), &progress).await?;
+    let (objects, size) =
+        verify::prune(&archive, (from_ms, now_ms + CLOCK_ERROR_MS), &progress).await?;
     let (left, mut json) = contents_report(from, &archive.contents().await?);
     json["removed"] = json!({ "objects": objects, "bytes": size });
     let text = match objects {

@@ -237,6 +237,15 @@ fn across_ranges(per_10_000: u64) -> String {
     format!("across ranges     {percent} % of the requests\n")
 }
 
+/// A time without restore points, by the points before and after it.
+pub(crate) fn gap_text((from_ms, to_ms): (u64, u64)) -> String {
+    let (from, to) = (time_text(from_ms), time_text(to_ms));
+    format!(
+        "gap of {}: no restore point between {from} and {to}",
+        duration(to_ms - from_ms)
+    )
+}
+
 fn backups(status: &ClusterStatus, names: &StoreNameMap) -> String {
     let mut text = String::new();
     if let Some(backup) = &status.backup {
@@ -253,6 +262,9 @@ fn backups(status: &ClusterStatus, names: &StoreNameMap) -> String {
             ),
             None => format!("no restore point after {age}\n"),
         };
+        for gap in &backup.gaps_ms {
+            text += &format!("{}\n", gap_text(*gap));
+        }
         text += &match backup.verified_ms {
             Some(_) => format!(
                 "the newest point was last verified {} ago: all its objects were read, and {} % of its keys compared with the cluster\n",

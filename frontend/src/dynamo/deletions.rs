@@ -1,8 +1,26 @@
 //! Finds the tables and items that a request deletes, for the timeline and for backups.
 
+use rangekv_node::backups::flush_points;
+use rangekv_node::Node;
 use rangekv_proto::backup::deletion::Kind;
+use rangekv_router_dynamo::access::RequestPermissions;
 use rangekv_router_dynamo::request::{check_table_name, table_of_arn};
 use serde_json::Value as Json;
+use std::sync::Arc;
+
+/// Takes the point before a `DeleteTable` with this body, if it is allowed. Returns its id; 0 = there is none.
+pub async fn take_point(node: &Arc<Node>, access: Option<&RequestPermissions>, body: &[u8]) -> u64 {
+    let json = serde_json::from_slice::<Json>(body).unwrap_or_default();
+    let is_allowed = |table: &&str| access.is_none_or(|it| it.allows("DeleteTable", table, None));
+    match json["TableName"]
+        .as_str()
+        .map(table_of_arn)
+        .filter(is_allowed)
+    {
+        Some(table) => flush_points::take(node, format!("table {table:.255}")).await,
+        None => 0,
+    }
+}
 
 /// Calls `note` with the name of a table, for each deletion in a valid request.
 pub fn each(operation: &str, body: &[u8], note: impl Fn(Kind, &str)) {

@@ -221,7 +221,7 @@ async fn post(
     let operation = target.rsplit('.').next().unwrap_or_default();
     let index = OPERATIONS.iter().position(|known| *known == operation);
     stripe.requests(index.unwrap_or(usize::MAX), 1);
-    let mut json = Vec::new();
+    let (mut json, mut flush_point) = (Vec::new(), 0);
     let work = async {
         let (node, ranges) = frontend.ranges()?;
         let work = async {
@@ -230,6 +230,14 @@ async fn post(
             visitor.trust();
             let _permit = frontend.memory_budget.take(&admitted).await?;
             json = admitted;
+            if operation == "DeleteTable" {
+                flush_point = Box::pin(deletions::take_point(
+                    &node.node,
+                    caller.access.as_ref(),
+                    &json,
+                ))
+                .await;
+            }
             memory_budget::answering(operation, pin!(answer(ranges, &caller, target, &json))).await
         };
         // Pinned here, so that the futures around it don't each hold a copy.
@@ -247,7 +255,7 @@ async fn post(
         deletions::each(name, &json, |kind, table| {
             let user = access.map_or("", |it| it.name());
             let series = (kind, table.into(), user.into());
-            node.note_deletion(series, 1, began - node.process.started);
+            node.note_deletion(series, 1, began - node.process.started, flush_point);
         });
     }
     let took_us = began.elapsed().as_micros() as u64;

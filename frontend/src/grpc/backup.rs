@@ -73,7 +73,7 @@ impl Backup for BackupService {
 }
 
 fn unknown() -> Status {
-    Status::unimplemented("a call of a newer version of rangekv")
+    Status::unimplemented(rangekv_node::backups::requests::UNKNOWN_CALL)
 }
 
 /// What an order does with the data of clients, if a transfer has many such orders.

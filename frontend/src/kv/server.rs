@@ -151,7 +151,7 @@ async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, HttpEr
             let deleted = strings::delete(node, &key).await?;
             let user = caller.and_then(|it| Some(it.principal.as_ref()?.name.to_string()));
             let series = (Kind::Keys, "0".into(), user.unwrap_or_default());
-            node.note_deletion(series, deleted.into(), began);
+            node.note_deletion(series, deleted.into(), began, 0);
             let mut answer = success(&key);
             answer.insert("deleted".into(), deleted.into());
             Ok(answer.into())

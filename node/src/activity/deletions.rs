@@ -77,7 +77,14 @@ impl DeletionRun {
 
 impl Node {
     /// Notes that a request has deleted a database, a table, or `count` keys or items. It was read at the uptime `began`.
-    pub fn note_deletion(&self, series: DeletionSeries, count: u64, began: Duration) {
+    /// `flush_point` is the id of its [own point](crate::backups::flush_points), or 0.
+    pub fn note_deletion(
+        &self,
+        series: DeletionSeries,
+        count: u64,
+        began: Duration,
+        flush_point: u64,
+    ) {
         let (now, now_ms) = (self.world.uptime(), self.time_ms());
         let this = &mut *self.activity.deletions.lock();
         this.number += 1;
@@ -94,6 +101,7 @@ impl Node {
             began_ms: now_ms.saturating_sub(now.saturating_sub(began).as_millis() as u64),
             ended_ms: now_ms,
             before: point_before(began).map(|it| it.1),
+            flush_point,
         };
         if !is_burst(series.0) {
             return add(&mut this.list, entry(id, began, 0));

@@ -290,6 +290,12 @@ pub fn backup_info(node: &Node) -> Option<BackupInfo> {
         oldest_ms: Some(points.oldest_ms).filter(|ms| *ms != 0),
         newest_ms: Some(points.newest_ms).filter(|ms| *ms != 0),
         age_ms,
+        gaps_ms: points
+            .gaps
+            .iter()
+            .map(|(from, to)| (*from, *to))
+            .filter(|it| it.1 > points.oldest_ms)
+            .collect(),
         verified_ms,
         verified_percent: points.verification.map_or(0, |it| it.percent),
         verification_age_ms: unverified_since_ms.map_or(age_ms, |ms| node.time_ms().abs_diff(ms)),

@@ -417,6 +417,9 @@ pub struct BackupInfo {
     pub newest_ms: Option<u64>,
     /// Since that point, or since the first backup began.
     pub age_ms: u64,
+    /// The latest times without restore points, oldest first: the point before each, and the point after it.
+    #[serde(default)]
+    pub gaps_ms: Vec<(u64, u64)>,
     /// The last point that was read back, and has matched the cluster's checksums.
     #[serde(rename = "proven_ms")]
     pub verified_ms: Option<u64>,

@@ -1,28 +1,28 @@
-//! Makes the worker stand still for a backup's consistent point, until the release comes or the time is up.
+//! Has the worker hold its writes for a backup's consistent point, until the release comes or the time is up.
 //!
-//! Reads under a lease go on meanwhile: they see the held state.
-//!
-//! Invariant (barrier-is-bounded): a store takes one barrier at a time, for [`BARRIER_MAX_US`] at most, and stands still for a twentieth of its
-//! time at most, whatever it is asked.
+//! Invariant (barrier-is-bounded): a store takes one barrier at a time, for [`BARRIER_MAX_US`] at most. Whatever it is asked, it
+//! [rests](barrier_period_us) in between, apart from a burst of [`CREDIT`]. The barriers of flushes rest apart from the others, so that
+//! they can't crowd those out.
 //!
 //! A barrier may *pin* the state of the ranges that the store leads, for their checksums. It stays pinned while those are being asked for.
 
 use crate::Node;
-use futures::channel::oneshot::{channel, Sender};
-use parking_lot::{Condvar, Mutex};
-use rangekv_backup::log_shipper::BARRIER_MAX_US;
+use futures::channel::oneshot::channel;
+use parking_lot::Mutex;
+use rangekv_backup::log_shipper::{barrier_period_us, point_records, BARRIER_MAX_US};
 use rangekv_proto::backup::{Barrier, Held};
 use rangekv_proto::internal::admin_command::{Checksum, Kind};
-use rangekv_proto::RangeId;
+use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_store::engine::AppliedState;
+use rangekv_store::event::Event;
 use rangekv_store::metrics::{Histogram, DURATIONS_NS};
 use rangekv_store::worker::Worker;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After a barrier, the next one is refused for so many times its length.
-const REST_FACTOR: u32 = 19;
+/// A barrier is granted although so much of the rest is left. So a failed try can be repeated.
+const CREDIT: Duration = Duration::from_secs(4);
 
 /// A pinned state that nobody has asked for is released after this time, or for the sake of so many others.
 const PIN_IDLE_MAX: Duration = Duration::from_secs(30);
@@ -31,24 +31,33 @@ const PINS_MAX: usize = 4;
 /// When it was last used, as an uptime, and the states by their ranges.
 type PinnedRangeStates = (Duration, BTreeMap<u64, AppliedState>);
 
-/// The barriers at which this store's worker pauses, so that a backup gets a consistent point.
+/// The barriers at which this store's writes wait, so that a backup gets a consistent point.
 pub struct BackupBarriers {
     /// By the ids of barriers. The worker holds the lock while it pins, so only threads that may block wait for it.
     pins: Mutex<BTreeMap<u64, PinnedRangeStates>>,
     /// Held while ranges get their timeline hashes.
     seeding: futures::lock::Mutex<()>,
     state: Mutex<BarrierState>,
-    released: Condvar,
-    /// How long the worker has stood still, ns.
+    /// How long the writes of clients have waited, ns.
     pub lengths: Histogram,
 }
 
 #[derive(Default)]
 struct BarrierState {
-    /// The id of the barrier that is asked for, and whether the worker has begun it.
-    current: Option<(u64, bool)>,
+    /// The last barrier, until it is released.
+    current: Option<OpenBarrier>,
+    /// Uptimes: for log shippers, and for flushes.
+    rest_until: [Duration; 2],
+}
+
+struct OpenBarrier {
+    id: u64,
+    is_for_flush: bool,
     /// An uptime.
-    rest_until: Duration,
+    began: Duration,
+    limit: Duration,
+    /// `None` until the worker has made it.
+    report: Option<Held>,
 }
 
 impl Default for BackupBarriers {
@@ -57,23 +66,32 @@ impl Default for BackupBarriers {
             pins: Mutex::default(),
             seeding: Default::default(),
             state: Mutex::default(),
-            released: Condvar::new(),
             lengths: Histogram::new(DURATIONS_NS),
         }
     }
 }
 
 impl BackupBarriers {
-    /// Ends a barrier. Returns whether the worker has stood still from its report until now.
-    pub(super) fn release(&self, id: u64) -> bool {
-        let ended = self.state.lock().current.take_if(|it| it.0 == id);
-        self.released.notify_one();
-        ended == Some((id, true))
+    /// Ends the current barrier, and adds its rest. A store that leads only range 1 has let no client wait.
+    fn end(&self, state: &mut BarrierState, now: Duration) -> Option<Held> {
+        let barrier = state.current.take()?;
+        let took = now.saturating_sub(barrier.began).min(barrier.limit);
+        let leads_data = |held: &Held| {
+            let mut ranges = held.led.iter().flat_map(|led| &led.range);
+            ranges.any(|it| it.id != PLACEMENT_RANGE.0)
+        };
+        if barrier.report.as_ref().is_none_or(leads_data) {
+            let period = Duration::from_micros(barrier_period_us(took.as_micros() as u64));
+            let until = &mut state.rest_until[usize::from(barrier.is_for_flush)];
+            *until = barrier.began.max(*until) + period;
+            self.lengths.observe(took.as_nanos() as u64);
+        }
+        barrier.report
     }
 
     /// Lets the next barrier begin at once. So the simulation fits many consistent points into a short run.
     pub fn skip_rest(&self) {
-        self.state.lock().rest_until = Duration::ZERO;
+        self.state.lock().rest_until = Default::default();
     }
 }
 
@@ -108,89 +126,86 @@ async fn seed_timelines(node: Arc<Node>, ranges: Vec<RangeId>) {
     }
 }
 
-/// Answers when the worker stands still. The error says why it does not.
+/// Answers when the worker holds. The error says why it does not.
 pub(super) async fn enter(node: &Arc<Node>, barrier: Barrier) -> Result<Held, &'static str> {
-    {
-        let mut state = node.backups.barriers.state.lock();
-        if state.current.is_some() || node.world.uptime() < state.rest_until {
+    let (barriers, now) = (&node.backups.barriers, node.world.uptime());
+    let limit = Duration::from_micros(barrier.limit_us.min(BARRIER_MAX_US));
+    let (this, (sender, reported)) = (node.clone(), channel());
+    // Nobody waits any more if the caller has hung up.
+    let report = Box::new(move |worker: &Worker| drop(sender.send(report(&this, worker, barrier))));
+    if limit.is_zero() {
+        node.machine.push(Event::Inspect(report));
+    } else {
+        let state = &mut *barriers.state.lock();
+        if matches!(&state.current, Some(it) if now < it.began + it.limit) {
+            return Err("it holds for another backup");
+        }
+        barriers.end(state, now);
+        if now + CREDIT < state.rest_until[usize::from(barrier.with_records)] {
             return Err("it has just held for a backup");
         }
-        state.current = Some((barrier.id, false));
+        state.current = Some(OpenBarrier {
+            id: barrier.id,
+            is_for_flush: barrier.with_records,
+            began: now,
+            limit,
+            report: None,
+        });
+        node.machine
+            .push(Event::Hold(limit.as_nanos() as u64, report));
     }
-    let (report, held) = channel();
-    node.machine.stand_still(ActiveBarrier {
-        node: node.clone(),
-        id: barrier.id,
-        pins: barrier.pins,
-        limit: Duration::from_micros(barrier.limit_us.min(BARRIER_MAX_US)),
-        report: Some(report),
-        began: None,
-    });
-    let held = held
-        .await
-        .map_err(|_| "the release came before the barrier began")?;
+    let ended = "the barrier has ended before its report";
+    let (mut held, states) = reported.await.map_err(|_| ended)?;
     let led = held.led.iter();
     let new = led.filter(|led| led.applied.is_some_and(|it| it.timeline == 0));
     let new = Vec::from_iter(new.flat_map(|led| &led.range).map(|it| RangeId(it.id)));
     if !new.is_empty() {
         node.world.spawn(seed_timelines(node.clone(), new));
     }
+    if barrier.with_records {
+        let led = held.led.clone();
+        let records = node.world.blocking(move || point_records(&led, &states));
+        held.records = records.await.map_err(|_| ended)?;
+    }
     Ok(held)
 }
 
-/// The worker's end of a barrier. A release counts only until this is dropped.
-pub struct ActiveBarrier {
-    node: Arc<Node>,
-    id: u64,
-    pins: bool,
-    /// The worker waits no longer for the release.
-    pub limit: Duration,
-    report: Option<Sender<Held>>,
-    began: Option<Duration>,
+/// The worker's state, and the states of its ranges if their records are wanted.
+fn report(node: &Node, worker: &Worker, barrier: Barrier) -> (Held, BTreeMap<u64, AppliedState>) {
+    let (barriers, mut held) = (&node.backups.barriers, worker.held());
+    if let Some(open) = barriers
+        .state
+        .lock()
+        .current
+        .as_mut()
+        .filter(|it| it.id == barrier.id)
+    {
+        open.report = Some(held.clone());
+    }
+    held.time_ms = node.time_ms();
+    if barrier.pins {
+        let mut pins = barriers.pins.lock();
+        let oldest = pins.values().map(|(used, _)| *used).min();
+        let oldest = oldest.filter(|_| pins.len() >= PINS_MAX);
+        pins.retain(|_, (used, _)| Some(*used) != oldest);
+        pins.insert(barrier.id, (node.world.uptime(), worker.led_states()));
+    }
+    let states = barrier.with_records.then(|| worker.led_states());
+    (held, states.unwrap_or_default())
 }
 
-impl ActiveBarrier {
-    /// Reports the state of the worker. Returns whether the worker must wait for the release.
-    pub fn begin(&mut self, worker: &Worker) -> bool {
-        let mut state = self.node.backups.barriers.state.lock();
-        if state.current != Some((self.id, false)) {
+/// Ends a barrier. Returns whether its report is still true.
+pub(super) async fn release(node: &Node, id: u64) -> bool {
+    let (barriers, (sender, is_same)) = (&node.backups.barriers, channel());
+    {
+        let state = &mut *barriers.state.lock();
+        if state.current.as_ref().is_none_or(|it| it.id != id) {
             return false;
         }
-        (state.current, self.began) = (Some((self.id, true)), Some(self.node.world.uptime()));
-        drop(state);
-        let mut held = worker.held();
-        held.time_ms = self.node.time_ms();
-        let mut pins = self.node.backups.barriers.pins.lock();
-        let is_sent = self.report.take().is_some_and(|it| it.send(held).is_ok());
-        // After the report, because this empties the write buffer.
-        if is_sent && self.pins {
-            let oldest = pins.values().map(|(used, _)| *used).min();
-            let oldest = oldest.filter(|_| pins.len() >= PINS_MAX);
-            pins.retain(|_, (used, _)| Some(*used) != oldest);
-            pins.insert(self.id, (self.node.world.uptime(), worker.led_states()));
-        }
-        is_sent
+        let before = barriers.end(state, node.world.uptime());
+        node.machine.push(Event::Release(Box::new(move |worker| {
+            _ = sender.send(before == Some(worker.held()));
+        })));
     }
-
-    /// Blocks until the release, for `time` at most.
-    pub fn is_released_within(&self, time: Duration) -> bool {
-        let barriers = &self.node.backups.barriers;
-        let goes_on = |state: &mut BarrierState| state.current == Some((self.id, true));
-        let mut state = barriers.state.lock();
-        barriers.released.wait_while_for(&mut state, goes_on, time);
-        !goes_on(&mut state)
-    }
-}
-
-impl Drop for ActiveBarrier {
-    fn drop(&mut self) {
-        let Some(began) = self.began else { return };
-        let (barriers, took) = (&self.node.backups.barriers, self.node.world.since(began));
-        let mut state = barriers.state.lock();
-        state.current.take_if(|(id, _)| *id == self.id);
-        // A process that was paused meanwhile has not held for that long.
-        let held = took.min(Duration::from_micros(BARRIER_MAX_US));
-        state.rest_until = began + held * (1 + REST_FACTOR);
-        barriers.lengths.observe(took.as_nanos() as u64);
-    }
+    is_same.await.unwrap_or(false)
 }

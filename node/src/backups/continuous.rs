@@ -42,6 +42,9 @@ const FAILURE_AFTER: Duration = Duration::from_secs(5);
 const TARGET_PAUSE: Duration = Duration::from_secs(1);
 const ENDED_PAUSE: Duration = Duration::from_secs(5);
 
+/// A log shipper that has lost a race takes the archive back without waiting, but only this often.
+const INSIST_EVERY: Duration = Duration::from_secs(600);
+
 /// The continuous backup, as one node would run it.
 pub struct ContinuousBackupTask {
     pub storage: Arc<dyn ExternalStorage>,
@@ -99,9 +102,8 @@ impl ContinuousBackupTask {
             if old != seen.0 {
                 seen = (old.clone(), node.world.uptime());
             }
-            let is_free =
-                old.as_ref().is_none_or(|it| it.store == me) || node.world.since(seen.1) >= LEASE;
-            if !is_free {
+            // The last holder waits too, because it may be a clone. The original stores an object meanwhile, and so keeps the archive.
+            if old.is_some() && node.world.since(seen.1) < LEASE {
                 continue;
             }
             let mut new = old.clone().unwrap_or_default();
@@ -154,13 +156,25 @@ impl ContinuousBackupTask {
         next: &RefCell<ContinuousBackup>,
         counts: (&Cell<u64>, &Cell<u64>),
     ) {
+        let (mut is_incumbent, mut has_met_writer) = (false, false);
+        let (has_points, mut insisted) = (Cell::new(false), None);
         loop {
-            let Err(error) = self.ship_logs(node, source, next, counts).await;
+            let Err(error) = self
+                .ship_logs(node, source, next, counts, (&has_points, is_incumbent))
+                .await;
+            // The other writer may be an earlier holder of the lease. Then the next log shipper finds no fork.
+            let is_first_meeting = !std::mem::replace(&mut has_met_writer, error.shuts_out());
             let mut failure = error.to_string();
             if error.lacks_key() {
                 failure +=
                     ". Put the old key in the second line of the key file, or use a new target";
+            } else if error.shuts_out() && is_first_meeting && next.borrow().failure != failure {
+                failure = "another process has written to the target".into();
             }
+            // If both have made points, the second conflict decides.
+            is_incumbent =
+                has_points.take() && insisted.is_none_or(|it| node.world.since(it) > INSIST_EVERY);
+            insisted = is_incumbent.then(|| node.world.uptime()).or(insisted);
             note_failure(next, Some(failure));
             let is_passing = error.is_passing();
             let pause = if is_passing {
@@ -179,13 +193,20 @@ impl ContinuousBackupTask {
         source: &Rc<MeteredSource>,
         next: &RefCell<ContinuousBackup>,
         (requested, read_backs): (&Cell<u64>, &Cell<u64>),
+        (has_points, is_incumbent): (&Cell<bool>, bool),
     ) -> Result<Infallible, Error> {
+        // The record can't have a field for this, because release 0.2.0 could then not replace it.
+        if let Some(error) = Error::of_shut_out(&next.borrow().failure) {
+            return Err(error);
+        }
         let (id, last_object) = (next.borrow().archive, next.borrow().last_object);
         let id = id * u64::from(!is_planted("lost_archive_begun_anew"));
         let archive = Rc::new(self.storage.archive("")?.expecting(id, last_object));
         let world = Rc::new(BackupEnvAdapter(node.world.clone()));
         let mut log_shipper =
             LogShipper::open(source.clone(), archive, world, self.settings.clone()).await?;
+        log_shipper.inherit(&next.borrow().failure);
+        log_shipper.is_incumbent = is_incumbent;
         let mut worked = node.world.uptime();
         loop {
             // Before the consistent point, so that its restore point has all that was written before these requests.
@@ -212,6 +233,11 @@ impl ContinuousBackupTask {
             }
             source.end_step(stepped.is_ok() && log_shipper.metrics().points > 0);
             read_backs.set(log_shipper.metrics().read_backs);
+            has_points.set(log_shipper.metrics().points > 0);
+            let explain = |error: Error| {
+                let given_up = log_shipper.given_up().map(|it| format!("{it}. "));
+                Some(format!("{}{error}", given_up.unwrap_or_default()))
+            };
             match stepped {
                 Ok(is_point) => {
                     worked = node.world.uptime();
@@ -227,11 +253,11 @@ impl ContinuousBackupTask {
                     }
                 }
                 Err(error @ Error::Cluster(_)) => {
-                    note_failure(next, Some(error.to_string()));
+                    note_failure(next, explain(error));
                     node.world.sleep(POLL_INTERVAL).await;
                 }
                 Err(error @ Error::Target(_)) => {
-                    note_failure(next, Some(error.to_string()));
+                    note_failure(next, explain(error));
                     node.world.sleep(TARGET_PAUSE).await;
                 }
                 Err(error) => return Err(error),

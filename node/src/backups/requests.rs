@@ -14,6 +14,8 @@ use rangekv_store::event::Event;
 use rangekv_store::meta::spans;
 use std::sync::Arc;
 
+pub use rangekv_backup::environment::UNKNOWN_CALL;
+
 /// The most bytes of entries that a caller may ask for at once.
 const ENTRIES_BYTES_MAX: u64 = 8 << 20;
 
@@ -33,7 +35,7 @@ pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer:
             let held = barriers::enter(&node, barrier).await;
             answer::Kind::Held(held.map_err(|why| AdminError::Unavailable(why.into()))?)
         }
-        question::Kind::Release(id) => answer::Kind::Released(node.backups.barriers.release(id)),
+        question::Kind::Release(id) => answer::Kind::Released(barriers::release(&node, id).await),
         question::Kind::Entries(mut wanted) => {
             wanted.bytes_max = wanted.bytes_max.clamp(1, ENTRIES_BYTES_MAX);
             let (found, work) = channel();
@@ -51,6 +53,9 @@ pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer:
         question::Kind::Deletions(point) => answer::Kind::Deletions(Deletions {
             all: node.deletions(Some(point)),
         }),
+        question::Kind::FlushPoints(known) => {
+            answer::Kind::FlushPoints(super::flush_points::since(&node, known).await?)
+        }
         question::Kind::Sums(wanted) => {
             let sums = world.blocking(move || sums(&node, wanted)).await;
             answer::Kind::Sums(sums.map_err(stops)?.map_err(AdminError::Unavailable)?)

@@ -208,7 +208,7 @@ impl RequestPermissions {
     }
 
     /// Whether a grant allows `action` on a table, or on one of its indexes.
-    pub(super) fn allows(&self, action: &str, table: &str, index: Option<&str>) -> bool {
+    pub fn allows(&self, action: &str, table: &str, index: Option<&str>) -> bool {
         let mut grants = self.grants.iter();
         grants.any(|grant| grant.allows(action, table, index))
     }

@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// A store has this long for a barrier, a release or a description,
-const QUICK_MAX: Duration = Duration::from_secs(2);
+const QUICK_MAX: Duration = Duration::from_secs(3);
 /// and this long for anything else. A connection to a store that hangs breaks sooner.
 const CALL_MAX: Duration = Duration::from_secs(30);
 
@@ -200,6 +200,7 @@ impl SourceCluster for RemoteCluster {
             question::Kind::Describe(_)
             | question::Kind::Barrier(_)
             | question::Kind::Deletions(_)
+            | question::Kind::FlushPoints(_)
             | question::Kind::Release(_) => QUICK_MAX,
             _ => CALL_MAX,
         };

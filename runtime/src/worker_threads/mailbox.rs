@@ -141,22 +141,6 @@ impl Mailbox {
         self.wake(queue);
     }
 
-    /// As [`push`](Self::push), before all events that wait.
-    pub fn push_first(&self, event: Event) {
-        let mut queue = self.queue.lock();
-        if !queue.closed {
-            queue.events.insert(0, event);
-            self.wake(queue);
-        }
-    }
-
-    /// The consumer has stood still on purpose. What has waited meanwhile does not count as a sign of its pace.
-    pub fn excuse_waiting(&self) {
-        let (mut queue, now_ns) = (self.queue.lock(), clock::mono_ns());
-        (queue.requests_since_ns, queue.taken_since_ns) = (now_ns, now_ns);
-        queue.called_ns = queue.called_ns.map(|_| now_ns);
-    }
-
     /// A sync that the consumer waits for has ended: it hears so also from a closed mailbox.
     pub fn synced(&self, sequence: u64, took_ns: u64) {
         let mut queue = self.queue.lock();

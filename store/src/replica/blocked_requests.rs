@@ -19,10 +19,10 @@
 use super::{LeaderState, ReceivedRequest};
 use crate::payload::Writes;
 use crate::pop_front_if;
-use crate::tenants::{tenant_of, Tenant, TenantSet};
 use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::{Evaluator, KeyWaitRequest, LockKeyChange, View, WaitersToWake, WOKEN};
+use crate::tenants::{Tenant, TenantSet};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
@@ -141,19 +141,17 @@ impl BlockedRequests {
         self.waiters.len()
     }
 
-    /// Lets a request wait for writes to these lock keys, which are of one tenant. Its client has waited for `waited_ms` before.
+    /// Lets a request wait for writes to lock keys of these hashes, which are of one tenant. Its client has waited for `waited_ms` before.
     pub fn wait(
         &mut self,
         waiter: ReceivedRequest,
         (name, waited_ms, line): WaitDescription,
-        lock_keys: &[Bytes],
+        (tenant, lock_keys): (Tenant, Vec<u64>),
         now_ns: u64,
     ) {
         self.last += 1;
         let began_ns = now_ns.saturating_sub(waited_ms.saturating_mul(1_000_000));
         let turn = (began_ns, self.last);
-        let tenant = lock_keys.first().and_then(|it| tenant_of(it));
-        let lock_keys = Vec::from_iter(lock_keys.iter().map(|it| watch::hash(it)));
         for lock_key in &lock_keys {
             self.lock_keys
                 .entry((*lock_key, line))
@@ -474,7 +472,7 @@ mod tests {
                 place: u64::MAX,
             };
             let how = (name(token), waited_ms, line);
-            let lock_keys = lock_keys.iter().copied();
+            let lock_keys = (None, lock_keys.to_vec());
             self.parked.wait(waiter, how, lock_keys, now_ms * 1_000_000);
         }
 

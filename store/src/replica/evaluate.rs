@@ -30,8 +30,10 @@ use crate::measure::load::FirstKeyView;
 use crate::metrics::{ReadPath, Refusal};
 use crate::notices::NOTES;
 use crate::payload::{self, WriteLimits};
+use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, KeyLookupCounts, Txn, View, SEED_STEP};
+use crate::tenants::tenant_of;
 use rangekv_model::time_budget::used_ns;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, ReplySink, RequestBody, RequestError, StoreId};
 use std::collections::BTreeSet;
@@ -465,7 +467,10 @@ impl Replica {
             let why = format!("{PARKED_MAX} clients are blocked in range {}", self.range);
             return self.refuse(waiter, Refusal::Blocked, RequestError::busy(why, 50));
         }
-        lead.parked.wait(waiter, wait, lock_keys, ctx.now.mono_ns);
+        let tenant = lock_keys.first().and_then(|it| tenant_of(it));
+        let hashes = lock_keys.iter().map(|it| watch::hash(it)).collect();
+        lead.parked
+            .wait(waiter, wait, (tenant, hashes), ctx.now.mono_ns);
     }
 
     /// Refuses a request whose evaluation `does` something to `what`, outside this range. Nothing of it takes effect.
@@ -656,6 +661,22 @@ impl Replica {
             .is_some_and(|l| l.ready && !l.lease_forbidden)
             && !self.is_frozen()
             && now.mono_ns < self.cell.lease_until_ns()
+    }
+
+    /// Proposes what a leader has to write in this round. While it `is_held` at a backup's barrier, chunks and the removal of marks wait.
+    pub(crate) fn propose_due(&mut self, ctx: &mut ReplicaContext<'_>, is_held: bool) {
+        if !is_held || self.pending_writes.has_batch() {
+            self.propose_batch(ctx);
+        }
+        if !is_held {
+            self.propose_chunks(ctx);
+        }
+    }
+
+    /// Whether this replica does not lead, or has applied all its writes.
+    pub(crate) fn is_settled(&self) -> bool {
+        let is_applied = self.applied.index == self.raw.raft.raft_log.last_index();
+        self.lead.is_none() || is_applied && !self.pending_writes.has_batch() && !self.has_turns()
     }
 
     /// Proposes this round's writes as one entry. If raft drops it, the pending writes stay as they were,

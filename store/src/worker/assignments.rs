@@ -41,11 +41,12 @@ const REQUEST_BYTES: usize = 512;
 pub struct SecondaryWorker {
     /// Held for a whole round. Taken before `mail`.
     worker: Mutex<Worker>,
-    mail: Mutex<SecondaryInbox>,
+    mail: Mutex<WaitingEvents>,
 }
 
+/// Events that have left the driver's mailbox, and still count for its bounds.
 #[derive(Default)]
-struct SecondaryInbox {
+pub(super) struct WaitingEvents {
     events: Vec<Event>,
     /// Of the commands among them.
     bytes: usize,
@@ -53,7 +54,7 @@ struct SecondaryInbox {
     until_ns: u64,
 }
 
-impl SecondaryInbox {
+impl WaitingEvents {
     fn insert(&mut self, at: usize, events: Vec<Event>) {
         let bytes = |event: &Event| match event {
             Event::Request { request, .. } => match &request.body {
@@ -66,7 +67,11 @@ impl SecondaryInbox {
         self.events.splice(at..at, events);
     }
 
-    fn take(&mut self) -> Vec<Event> {
+    pub fn append(&mut self, events: Vec<Event>) {
+        self.insert(self.events.len(), events);
+    }
+
+    pub fn take(&mut self) -> Vec<Event> {
         self.bytes = 0;
         std::mem::take(&mut self.events)
     }
@@ -259,10 +264,12 @@ impl Worker {
         now.max(self.latest)
     }
 
-    /// The events that secondary workers have yet to begin with, and the bytes of the commands among them.
+    /// The events that secondary workers have yet to begin with or that wait at a barrier, and the bytes of the commands among them.
     pub fn passed_on(&self) -> (usize, usize) {
         let holders = self.assignments.holders.iter();
-        holders.fold((0, 0), |(events, bytes), number| {
+        let held = self.barrier.as_ref().map(|it| &it.waiting);
+        let held = held.map_or((0, 0), |it| (it.events.len(), it.bytes));
+        holders.fold(held, |(events, bytes), number| {
             let mail = self.assignments.secondaries[*number].mail.lock();
             (events + mail.events.len(), bytes + mail.bytes)
         })
@@ -307,6 +314,7 @@ impl Worker {
         self.attending.is_empty()
             && self.installing.is_empty()
             && self.after_sync.is_empty()
+            && self.barrier.is_none()
             && !self.draining
     }
 
@@ -373,9 +381,7 @@ impl Worker {
         }
         for (number, passed) in passed.into_iter().enumerate() {
             if !passed.is_empty() {
-                let mut mail = assignments.secondaries[number].mail.lock();
-                let end = mail.events.len();
-                mail.insert(end, passed);
+                assignments.secondaries[number].mail.lock().append(passed);
                 assignments.called.insert(number);
             }
         }

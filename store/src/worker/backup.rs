@@ -34,6 +34,7 @@ impl Worker {
             led: self.replicas.values().filter_map(led).collect(),
             time_ms: 0,
             cluster_version: self.shared.cluster_version().0,
+            records: None,
         }
     }
 

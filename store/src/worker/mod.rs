@@ -9,7 +9,7 @@
 //!
 //! Files: `lifecycle` (messages, creation and destruction of replicas), `merge`, `start_check`, `recovery`,
 //! `truncate` (log truncation), `measure`, `quiesce` (quiescence of groups, liveness of stores), `assignments` (secondary workers on
-//! other threads), `backup` (what a backup asks).
+//! other threads), `backup` (what a backup asks), `barrier`.
 //!
 //! Invariants: a store has at most one replica per range id, ever (one-replica-per-range, I14).
 //! Initialised ranges are disjoint (ranges-never-overlap, I2). A range runs only if its descriptor
@@ -17,6 +17,7 @@
 
 mod assignments;
 mod backup;
+mod barrier;
 pub mod inspection;
 mod lifecycle;
 mod log_truncation;
@@ -173,6 +174,7 @@ pub struct Worker {
     /// Held while a round's batch is written: marks and the write buffer have one writer at a time.
     applying: Arc<Mutex<()>>,
     assignments: WorkerAssignments,
+    barrier: Option<barrier::WorkerBarrier>,
     /// When the last round ended, or that of a worker from which replicas have come.
     latest: ClockReading,
     /// It has only borrowed its replicas.
@@ -312,6 +314,9 @@ impl Worker {
             }
         }
         self.taken.events += 1;
+        let Some(event) = self.unless_held(event) else {
+            return;
+        };
         match event {
             Event::Request {
                 request,
@@ -394,6 +399,11 @@ impl Worker {
             } => self.log.lock().keep_truncated(history_bytes, pinned_bytes),
             Event::Drain => self.leave(now),
             Event::Inspect(inspector) => inspector(self),
+            Event::Hold(limit_ns, report) => self.hold(now, limit_ns, report),
+            Event::Release(inspector) => {
+                inspector(self);
+                self.release(now);
+            }
         }
     }
 
@@ -450,6 +460,7 @@ impl Worker {
     /// whether [`sync`](Self::sync) must come before [`finish_round`](Self::finish_round).
     pub fn begin_round(&mut self, now: ClockReading, out: &mut Outbox) -> bool {
         assert!(!self.in_round, "a round within a round");
+        self.tend_barrier(now);
         self.in_round = true;
         complete(&mut self.answers, out);
         let ticked = self.tick(now);
@@ -497,8 +508,7 @@ impl Worker {
                 round.noted.push(range);
             }
             if r.is_leader() {
-                r.propose_batch(&mut ctx);
-                r.propose_chunks(&mut ctx);
+                r.propose_due(&mut ctx, self.barrier.is_some());
                 r.start_read_round(&mut ctx);
             }
             if r.begin_ready(&mut ctx, &mut round) {
@@ -682,6 +692,7 @@ impl Worker {
         self.traces.take_done(out);
         self.attend(noted);
         self.absorb_waiting(now);
+        self.tend_barrier(now);
         let replicas = &self.replicas;
         self.dirty
             .retain(|r| replicas.get(r).is_some_and(|r| r.has_work()));
@@ -710,7 +721,8 @@ impl Worker {
 
     /// Monotonic ns at which the next round is due, even if no event arrives.
     pub fn next_tick(&self) -> u64 {
-        self.next_tick_ns
+        let barrier = self.barrier.as_ref().map(|it| it.due_ns());
+        barrier.unwrap_or(u64::MAX).min(self.next_tick_ns)
     }
 
     /// Ticks never come in bursts: after a stall the next tick is a whole interval away.

@@ -49,6 +49,7 @@ impl Worker {
             log,
             applying: Arc::default(),
             assignments: WorkerAssignments::default(),
+            barrier: None,
             latest: ClockReading::default(),
             is_secondary: false,
             shared,

@@ -123,7 +123,6 @@ impl Cluster {
                 self.respond(node, token, response)?;
             }
             Effect::Push(event) => self.deliver(node, event),
-            Effect::StandStill(standstill) => self.stand_still(node, standstill),
             Effect::Answer(token, answer) => self.answer_backup(token, answer),
             Effect::Rpc(address, rpc, sender) => {
                 let to = self.node_at(&address);

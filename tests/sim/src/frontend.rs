@@ -61,10 +61,17 @@ pub enum GatewayRequest {
 struct Process(Arc<rangekv_node::Node>);
 
 impl NodeServices for Process {
-    fn note_deletion(&self, (kind, db): (Kind, u8), user: &[u8], count: u64, began_us: u64) {
+    fn note_deletion(
+        &self,
+        (kind, db): (Kind, u8),
+        user: &[u8],
+        count: u64,
+        began_us: u64,
+        flush_point: u64,
+    ) {
         let series = (kind, db.to_string(), String::from_utf8_lossy(user).into());
         self.0
-            .note_deletion(series, count, Duration::from_micros(began_us));
+            .note_deletion(series, count, Duration::from_micros(began_us), flush_point);
     }
 
     fn unix_micros(&self) -> u64 {

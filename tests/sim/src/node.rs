@@ -5,7 +5,6 @@
 //! events wait.
 
 use crate::backups::storage::BUCKET;
-use crate::backups::Standstills;
 use crate::bugs::FaultyCollector;
 use crate::checker::health::Replies;
 use crate::effects::OpenCall;
@@ -148,7 +147,6 @@ pub struct Process {
     pub(crate) metadata_floor: u64,
     /// When a link to another store was last up.
     pub(crate) reached_others_at: Time,
-    pub(crate) standstills: Standstills,
     pub(crate) replies: Replies,
 }
 
@@ -378,7 +376,6 @@ impl Node {
 
             metadata_floor: 0,
             reached_others_at: now,
-            standstills: Standstills::default(),
             replies: Replies::default(),
         });
         if sends_heartbeats {
@@ -686,17 +683,6 @@ impl Process {
             let must_sync = self.worker.begin_round(now, out);
             self.syncing = true;
             must_sync
-        })
-    }
-
-    /// Has the worker take all replicas back from its secondary workers, as it does before an [`Event::Inspect`].
-    pub fn take_back(&mut self, now: ClockReading) -> Ran<()> {
-        guarded(|| {
-            let mut events = vec![Event::Inspect(Box::new(|_| {}))];
-            let now = self.worker.sort(now, &mut events);
-            events
-                .into_iter()
-                .for_each(|event| self.worker.handle(now, event));
         })
     }
 

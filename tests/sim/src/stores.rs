@@ -81,10 +81,6 @@ impl Cluster {
             .lock()
             .pacer
             .waited(clock.mono_ns / 1_000, called_ns / 1_000);
-        if !self.pass_barriers(node)? {
-            return Ok(());
-        }
-        let process = self.nodes[node].process();
         let mut out = Outbox::default();
         let must_sync = match process.begin(clock, &mut out) {
             Ran::Done(must_sync) => must_sync,

@@ -11,6 +11,7 @@ use rangekv_model_redis::reply;
 use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::stores::store_name;
 use rangekv_node::admin::ClusterAdmin;
+use rangekv_node::backups::flush_points;
 use rangekv_node::redis::{metaraft, wait};
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
 use rangekv_router::retry::RouterError;
@@ -84,6 +85,9 @@ pub async fn run(node: Arc<RunningNode>, node_request: LocalNodeTask) -> Bytes {
             return rangekv_runtime::search::answer(&node, &command, user, reader).await
         }
         LocalNodeTask::Migrate(job) => return migrate::run(&node, &job).await,
+        LocalNodeTask::FlushPoint(name) => {
+            return reply::int(flush_points::take(&node.node, name).await as i64)
+        }
         LocalNodeTask::Save => save(&node).await,
         LocalNodeTask::Sleep(ms) => {
             tokio::time::sleep(Duration::from_millis(ms)).await;

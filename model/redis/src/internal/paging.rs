@@ -26,7 +26,7 @@ use crate::glob::GlobPattern;
 use crate::layout::keys;
 use crate::layout::value::ValueRecord;
 use crate::number;
-use crate::reply::{self, ReplyWriter};
+use crate::reply::ReplyWriter;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_model::statistics::{RecordCounts, RecordCountsQuery, StatisticsView};
@@ -329,6 +329,7 @@ mod tests {
     use crate::harness::Keyspace;
     use crate::internal::InternalCommand;
     use crate::layout::keys::Database;
+    use crate::reply;
     use std::collections::BTreeMap;
     use std::collections::BTreeSet;
 

@@ -176,8 +176,16 @@ pub trait NodeServices: Send + Sync {
     }
 
     /// Hears that a user has flushed a database, or deleted so many of its keys. The command was read at `began_us`, by the clock of
-    /// [`begin_turn`](super::Session::begin_turn).
-    fn note_deletion(&self, _what: (Kind, u8), _user: &[u8], _count: u64, _began_us: u64) {}
+    /// [`begin_turn`](super::Session::begin_turn). `flush_point` is the answer to its [`LocalNodeTask::FlushPoint`], or 0.
+    fn note_deletion(
+        &self,
+        _what: (Kind, u8),
+        _user: &[u8],
+        _count: u64,
+        _began_us: u64,
+        _flush_point: u64,
+    ) {
+    }
 
     /// The databases whose writes are refused for `maxmemory`.
     fn full_databases(&self) -> DatabaseSet {

@@ -72,6 +72,11 @@ impl Session {
         if self.is_held(spec, &command.args, now_ms) {
             return Waiting;
         }
+        if !self.telemetry.deleting.is_empty() {
+            if let Some(stage) = self.await_flush_point(command) {
+                return stage;
+            }
+        }
         if command.context.is_tracked {
             self.remember(command);
         }

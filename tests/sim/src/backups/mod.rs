@@ -1,7 +1,7 @@
 //! A continuous backup beside the clients, by the product's own log shipper. Each restore point counts as a read of all keys.
 //!
 //! The log shipper is asynchronous. Its tasks run here, in the simulation's thread, whenever one of their calls is answered. This file
-//! carries the calls, and holds workers at their barriers. `outside.rs` has the log shipper's end of them, and a target that fails.
+//! carries the calls. `outside.rs` has the log shipper's end of them, and a target that fails.
 //! `mischief.rs` harms the archive, and `judge.rs` replays it. `storage.rs` is for runs in which the nodes run the backup themselves,
 //! and `target_faults.rs` takes their target away.
 
@@ -14,7 +14,6 @@ mod target_faults;
 
 use crate::admin::Led;
 use crate::cluster::{trace, Cluster, Event};
-use crate::node::Ran;
 use crate::world::random::{exponential, log_uniform, stream};
 use crate::world::runtime::Effect;
 use crate::world::schedule::{Time, MS, SEC};
@@ -30,17 +29,14 @@ use rangekv_backup::archive::Archive;
 use rangekv_backup::environment::BackupEnvironment;
 use rangekv_backup::log_shipper::{LogShipper, Settings};
 use rangekv_backup::Error;
-use rangekv_node::backups::barriers::ActiveBarrier;
 use rangekv_node::backups::requests;
 use rangekv_proto::backup::{answer, question};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{Route, StoreId};
-use rangekv_store::event::Event as StoreEvent;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A question without an answer counts as lost after this time.
 const ANSWER_TIME_MAX: Time = SEC;
@@ -60,8 +56,6 @@ pub(crate) enum BackupEvent {
     },
     /// An answer arrives at the log shipper, or it stops waiting.
     Answer(u64, Answer),
-    /// The time of a store's barrier is up.
-    Expired(usize),
 }
 
 /// A try at a consistent point.
@@ -75,20 +69,9 @@ struct ConsistentPoint {
     table: Option<TableRecord>,
 }
 
-/// The barriers of a worker.
-#[derive(Default)]
-pub(crate) struct Standstills {
-    waiting: Vec<ActiveBarrier>,
-    /// The one in which it stands, and until when.
-    current: Option<(ActiveBarrier, Time)>,
-}
-
-/// The answer of the product's node. A release wakes its worker.
+/// The answer of the product's node.
 pub(crate) async fn answer(node: Arc<rangekv_node::Node>, question: question::Kind) -> Answer {
-    let answer = requests::answer(node.clone(), question).await;
-    if let Ok(answer::Kind::Released(true)) = answer {
-        node.machine.push(StoreEvent::Inspect(Box::new(|_| {})));
-    }
+    let answer = requests::answer(node, question).await;
     answer.map_err(|failure| failure.to_string())
 }
 
@@ -100,6 +83,8 @@ pub(crate) struct Backups {
     open: BTreeMap<u64, Sender<Answer>>,
     /// By the ids of their barriers.
     consistent_points: BTreeMap<u64, ConsistentPoint>,
+    /// The ids of consistent points, by the tokens of their questions for a report without a barrier.
+    reporting: BTreeMap<u64, u64>,
     /// The token of the last long pause of a log shipper.
     pause: u64,
     /// How many elections were won so far.
@@ -189,6 +174,13 @@ async fn ship_logs(shared: Shared, settings: Settings, life: Time, is_rival: boo
                 Err(Error::Object { fault, .. }) if fault.starts_with("was written by") => {
                     shared.borrow_mut().lost_races += 1
                 }
+                // The other timeline goes on, as that of a clone does.
+                Err(error) if error.shuts_out() => {
+                    assert!(
+                        shared.borrow().mischief == Some(Mischief::Rollback),
+                        "{error}"
+                    )
+                }
                 // A rival may have removed the object that was the newest one a moment ago.
                 Err(Error::Object { fault, .. }) if fault == "is missing" => {}
                 // Or have written another one with the old key.
@@ -229,6 +221,7 @@ impl Cluster {
             shared,
             open: BTreeMap::new(),
             consistent_points: BTreeMap::new(),
+            reporting: BTreeMap::new(),
             pause: 0,
             elections: 0,
             flushes: BTreeMap::new(),
@@ -262,7 +255,6 @@ impl Cluster {
                     self.run_backups();
                 }
             }
-            BackupEvent::Expired(node) => self.deliver(node, StoreEvent::Inspect(Box::new(|_| {}))),
             BackupEvent::Question {
                 node,
                 token,
@@ -294,41 +286,20 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn stand_still(&mut self, node: usize, standstill: ActiveBarrier) {
-        self.nodes[node]
-            .process()
-            .standstills
-            .waiting
-            .push(standstill);
-        self.deliver(node, StoreEvent::Inspect(Box::new(|_| {})));
-    }
-
-    /// Begins and ends the barriers of a worker, before its round. Returns false if it runs no round now.
-    pub(crate) fn pass_barriers(&mut self, node: usize) -> Result<bool, String> {
-        let now = self.schedule.now();
-        let (clock, process) = (self.nodes[node].now(now), self.nodes[node].process());
-        process.machine.world.set_clock(clock);
-        let current = &mut process.standstills.current;
-        current.take_if(|(it, until)| now >= *until || it.is_released_within(Duration::ZERO));
-        while process.standstills.current.is_none() {
-            let Some(mut standstill) = process.standstills.waiting.pop() else {
-                return Ok(true);
-            };
-            if let Ran::Died(why) = process.take_back(clock) {
-                return self.died(node, &why).map(|()| false);
-            }
-            if standstill.begin(process.worker()) {
-                let until = now + standstill.limit.as_nanos() as Time;
-                self.schedule
-                    .at(until, Event::Backup(BackupEvent::Expired(node)));
-                process.standstills.current = Some((standstill, until));
-            }
+    /// The report of a store that does not hold is the instant of its consistent point.
+    fn note_report(&mut self, token: u64) {
+        self.position += 1;
+        let Some(backups) = &mut self.backups else {
+            return;
+        };
+        if let Some(id) = backups.reporting.remove(&token) {
+            self.end_consistent_point(id);
         }
-        Ok(false)
     }
 
     pub(crate) fn answer_backup(&mut self, token: u64, mut answer: Answer) {
         if let Ok(answer::Kind::Held(held)) = &mut answer {
+            self.note_report(token);
             // The judge finds the consistent point of a restore point by its time.
             let ahead_ms = self
                 .backups
@@ -388,7 +359,7 @@ impl Cluster {
                         self,
                         "{log_shipper} asks store {store} ({token}) {question:?}"
                     );
-                    self.note_consistent_point(log_shipper, &question);
+                    self.note_consistent_point(log_shipper, token, &question);
                     let node = self.node_of(store).expect("a store of the description");
                     if !(is_barrier && self.hides_new_leader(store)) {
                         self.send_for_backup(
@@ -428,40 +399,45 @@ impl Cluster {
     }
 
     /// Notes when the barriers and the releases of a consistent point leave.
-    fn note_consistent_point(&mut self, log_shipper: Rc<str>, question: &question::Kind) {
+    fn note_consistent_point(
+        &mut self,
+        log_shipper: Rc<str>,
+        token: u64,
+        question: &question::Kind,
+    ) {
         self.position += 1;
-        let (position, table) = (self.position, || self.tasks.as_ref()?.usable_record());
-        let consistent_points = &mut self
-            .backups
-            .as_mut()
-            .expect("a run with a backup")
-            .consistent_points;
+        let backups = self.backups.as_mut().expect("a run with a backup");
         match question {
-            question::Kind::Barrier(barrier) => {
-                let time_ms = EPOCH_MS + self.schedule.now() / MS;
-                consistent_points
+            question::Kind::Barrier(barrier) if barrier.id != 0 => {
+                let new = || ConsistentPoint {
+                    log_shipper,
+                    time_ms: EPOCH_MS + self.schedule.now() / MS,
+                    positions: (self.position, 0),
+                    table: self.tasks.as_ref().and_then(|it| it.usable_record()),
+                };
+                backups
+                    .consistent_points
                     .entry(barrier.id)
-                    .or_insert_with(|| ConsistentPoint {
-                        log_shipper,
-                        time_ms,
-                        positions: (position, 0),
-                        table: table(),
-                    });
+                    .or_insert_with(new);
+                backups
+                    .reporting
+                    .extend((barrier.limit_us == 0).then_some((token, barrier.id)));
             }
-            question::Kind::Release(id) => {
-                if let Some(consistent_point) = consistent_points
-                    .get_mut(id)
-                    .filter(|consistent_point| consistent_point.positions.1 == 0)
-                {
-                    consistent_point.positions.1 = position;
-                    let indexes = table().map_or(Vec::new(), |table| table.indexes);
-                    consistent_point
-                        .table
-                        .iter_mut()
-                        .for_each(|table| table.indexes.retain(|it| indexes.contains(it)));
-                }
-            }
+            question::Kind::Release(id) => self.end_consistent_point(*id),
             _ => {}
+        }
+    }
+
+    fn end_consistent_point(&mut self, id: u64) {
+        let backups = self.backups.as_mut().expect("a run with a backup");
+        let point = backups.consistent_points.get_mut(&id);
+        if let Some(point) = point.filter(|it| it.positions.1 == 0) {
+            point.positions.1 = self.position;
+            let table = self.tasks.as_ref().and_then(|it| it.usable_record());
+            let indexes = table.map_or(Vec::new(), |table| table.indexes);
+            if let Some(table) = &mut point.table {
+                table.indexes.retain(|it| indexes.contains(it));
+            }
         }
     }
 }

@@ -4,7 +4,6 @@ use super::runtime::{Effect, SimWorld};
 use super::schedule::SEC;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_node::backups::barriers::ActiveBarrier;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::placement::heartbeat::HeartbeatTrigger;
 use rangekv_node::trace::BackgroundSpan;
@@ -64,10 +63,6 @@ impl LocalMachine for SimMachine {
 
     /// A stream opens with its first call.
     fn connect_all(&self) {}
-
-    fn stand_still(&self, standstill: ActiveBarrier) {
-        self.world.emit(Effect::StandStill(standstill));
-    }
 
     /// A page takes one access to the disk.
     fn throttle_backup(&self, _: u64, _: bool) {}

@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::Rng;
-use rangekv_node::backups::barriers::ActiveBarrier;
 use rangekv_node::rpc::{Peer, Rpc};
 use rangekv_node::world::{DataDirFiles, LocalTask, World};
 use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};
@@ -42,7 +41,6 @@ pub(crate) enum Effect {
     Respond(u64, Response),
     /// An event for the process's worker.
     Push(Event),
-    StandStill(ActiveBarrier),
     /// The answer to a log shipper outside the cluster, under this token.
     Answer(u64, crate::backups::Answer),
     /// A request to this address.

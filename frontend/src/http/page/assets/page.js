@@ -94,6 +94,8 @@ function drawVerdict() {
   }
   const { backup } = cluster;
   if (backup?.newest_ms) more.push(`${backup.target} has restore points from ${moment(backup.oldest_ms)} to ${moment(backup.newest_ms)}.`);
+  const gaps = (backup?.gaps_ms ?? []).map(([from, to]) => `from ${moment(from)} to ${moment(to)} (${age(to - from)})`);
+  if (gaps.length) more.push(`It has ${count(gaps.length, "gap")} without any: ${gaps.join(", ")}.`);
   if (backup?.proven_ms) more.push(`It was last verified ${age(backup.proof_age_ms)} ago.`);
   say(at("verdict"), text);
   set(at("verdict"), "data-tone", tone);

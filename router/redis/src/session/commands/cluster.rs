@@ -83,6 +83,8 @@ pub enum LocalNodeTask {
     Migrate(Migration),
     /// Waits for a restore point, if the cluster has a continuous backup.
     Save,
+    /// Takes the restore point before the flush of this name. The reply is the point's id, or 0.
+    FlushPoint(String),
     /// Answers after so many milliseconds.
     Sleep(u64),
     /// Ends this process. The connection is closed without a reply.

@@ -10,7 +10,7 @@ use rangekv_model_redis::range_answer::RangeAnswer as Evaluated;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::script::messages::ScriptMessage;
 use rangekv_model_redis::script::ScriptSource;
-use rangekv_proto::{PeerCall, StoreId};
+use rangekv_proto::StoreId;
 use rangekv_router::stores::StoreSender;
 
 const HELP: &[&str] = &[

@@ -252,7 +252,7 @@ impl Session {
         let denied = checked.and_then(|(spec, key)| {
             let args = [spec.name.into(), key];
             self.not_allowed(spec, self.state.db.number, &args)
-                .or_else(|| self.out_of_memory(spec, &args))
+                .or_else(|| self.out_of_memory(self.state.db, spec, &args))
         });
         let uploads = self.input.uploads.get_or_insert_default();
         uploads.refusal = uploads.refusal.take().or(denied);

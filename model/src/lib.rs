@@ -13,4 +13,5 @@ pub mod meter;
 pub mod quarantine;
 pub mod slots;
 pub mod statistics;
+pub mod tenants;
 pub mod time_budget;

@@ -89,7 +89,8 @@ pub fn start(
 }
 
 fn run(forwarder: &EventForwarder, heard: &Receiver<KeyNoticeEvent>, load: &NoticeBacklog) {
-    let mut greeted = Instant::now();
+    let began = Instant::now();
+    let mut greeted = began;
     loop {
         let left = GREET_EVERY.saturating_sub(greeted.elapsed());
         match heard.recv_timeout(left) {
@@ -105,7 +106,7 @@ fn run(forwarder: &EventForwarder, heard: &Receiver<KeyNoticeEvent>, load: &Noti
         }
         if greeted.elapsed() >= GREET_EVERY {
             greeted = Instant::now();
-            forwarder.tick();
+            forwarder.tick(began.elapsed().as_secs());
         }
     }
 }

@@ -65,6 +65,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// The steps that one round gives to a range's requests that have waited. Thousands of them would otherwise silence the worker for seconds.
+    pub(crate) fn turn_steps_max(&self) -> u64 {
+        self.evaluation_steps_max.saturating_mul(10)
+    }
+
     /// The settings of a real store.
     pub fn new(store: StoreId, boot_id: u64) -> Self {
         Config {

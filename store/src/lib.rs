@@ -32,7 +32,6 @@ pub mod reader;
 pub mod replica;
 pub mod shared;
 mod sync;
-pub mod tenants;
 pub mod timing;
 pub mod trace;
 pub mod txn_records;

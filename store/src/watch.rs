@@ -10,9 +10,9 @@
 //! conflicts. Forgetting a lock key has the same effect, since a lock key that is not found counts as written.
 
 use crate::bugs::{self, Bug};
-use crate::tenants::{tenant_of, Tenant, TenantSet};
 use bytes::Bytes;
 use rangekv_model::eval::WatchTracker;
+use rangekv_model::tenants::{tenant_of, Tenant, TenantSet};
 use rangekv_proto::RangeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;

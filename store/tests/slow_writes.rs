@@ -245,6 +245,21 @@ fn counted(reply: Response) -> u32 {
 }
 
 #[test]
+fn a_long_pipeline_behind_a_slow_command_takes_several_rounds() {
+    let mut store = Store::new(|config| config.evaluation_steps_max = 50);
+    let (slow, quick) = (mset(0..200, "v"), mset(0..10, "w"));
+    let lines = [&slow].into_iter().chain([&quick; 500]);
+    let tokens = store.pipeline(&Vec::from_iter(lines.map(String::as_str)));
+    store.round();
+    assert_eq!(store.evaluations.len(), 1, "the case is too small");
+    store.end_evaluation();
+    store.pass(4);
+    assert!(store.take_reply(tokens[1]).is_some() && store.take_reply(tokens[500]).is_none());
+    store.settle();
+    store.take_reply(tokens[500]).expect("an answer").unwrap();
+}
+
+#[test]
 fn a_keyspace_scan_sees_all_of_a_large_write_or_nothing() {
     // On the worker, and on other threads.
     for steps in [4_000, 5] {

@@ -1,7 +1,9 @@
 """Delays TCP connections to other hosts, for kernels without netem. iptables redirects the connections to this
 relay, which runs in the host's network and delays the bytes of both directions.
 
-    slow.py PORT DELAY JITTER RATE      seconds, seconds, bytes per second and direction (0 = unlimited)
+    slow.py PORT DELAY JITTER RATE [HOST:PORT]      seconds, seconds, bytes per second and direction (0 = unlimited)
+
+With HOST:PORT, it passes all connections on to that address, and needs no iptables.
 
 The order of bytes is kept. The relay's own packets are marked, so that they are not redirected again.
 """
@@ -50,17 +52,21 @@ async def hold_back(reader, writer, delay, jitter, rate):
         writer.close()
 
 
-async def relay(reader, writer, delay, jitter, rate):
+async def relay(reader, writer, delay, jitter, rate, target):
     client = writer.get_extra_info("socket")
-    _, port, address = struct.unpack("!HH4s8x", client.getsockopt(socket.SOL_IP, SO_ORIGINAL_DST, 16))
     onward = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     onward.setblocking(False)
-    onward.setsockopt(socket.SOL_SOCKET, SO_MARK, MARK)
+    if target:
+        host, port = target.split(":")
+    else:
+        _, port, address = struct.unpack("!HH4s8x", client.getsockopt(socket.SOL_IP, SO_ORIGINAL_DST, 16))
+        host = socket.inet_ntoa(address)
+        onward.setsockopt(socket.SOL_SOCKET, SO_MARK, MARK)
     onward.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     try:
         await asyncio.sleep(delay)
-        await asyncio.get_running_loop().sock_connect(onward, (socket.inet_ntoa(address), port))
+        await asyncio.get_running_loop().sock_connect(onward, (host, int(port)))
         there, back = await asyncio.open_connection(sock=onward)
         ways = [hold_back(reader, back, delay, jitter, rate), hold_back(there, writer, delay, jitter, rate)]
         await asyncio.gather(*ways)
@@ -72,11 +78,12 @@ async def relay(reader, writer, delay, jitter, rate):
         writer.close()
 
 
-async def main(port, delay, jitter, rate):
-    server = await asyncio.start_server(lambda r, w: relay(r, w, delay, jitter, rate), "127.0.0.1", port)
+async def main(port, delay, jitter, rate, target=None):
+    host = target.split(":")[0] if target else "127.0.0.1"
+    server = await asyncio.start_server(lambda r, w: relay(r, w, delay, jitter, rate, target), host, port)
     print("listening", flush=True)
     await server.serve_forever()
 
 
 if __name__ == "__main__":
-    asyncio.run(main(int(sys.argv[1]), float(sys.argv[2]), float(sys.argv[3]), int(sys.argv[4])))
+    asyncio.run(main(int(sys.argv[1]), float(sys.argv[2]), float(sys.argv[3]), int(sys.argv[4]), *sys.argv[5:]))

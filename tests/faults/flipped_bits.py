@@ -5,9 +5,7 @@ import itertools
 import json
 import random
 import re
-import socket
 import sys
-import threading
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
@@ -19,34 +17,15 @@ KEYS = [f"account-{n}" for n in range(12)]
 
 
 class Network:
-    """Proxies in front of the nodes. `harm` changes the bytes of each read."""
+    """The relays in front of the nodes. `harm` changes the bytes of each read."""
 
     def __init__(self):
         self.harm, self.flips = None, 0
 
-    def put_before(self, node):
-        server = socket.create_server((node.host, 0))
-        node.advertised = f"{node.host}:{server.getsockname()[1]}"
-        threading.Thread(target=self.accept, args=(server, node), daemon=True).start()
-
-    def accept(self, server, node):
-        while True:
-            near, far = server.accept()[0], socket.socket()
-            if far.connect_ex((node.host, node.ports["gRPC"])):
-                near.close()
-                continue
-            for source, target in (near, far), (far, near):
-                target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                threading.Thread(target=self.copy, args=(source, target), daemon=True).start()
-
-    def copy(self, source, target):
-        with contextlib.suppress(OSError):
-            while sent := source.recv(1 << 16):
-                harmed = (self.harm or bytes)(sent)
-                self.flips += harmed != sent
-                target.sendall(harmed)
-        with contextlib.suppress(OSError):
-            target.shutdown(socket.SHUT_RDWR)
+    def convey(self, sent):
+        harmed = (self.harm or bytes)(sent)
+        self.flips += harmed != sent
+        return harmed
 
     def during(self, flips, harm, work):
         """Repeats `work` until so many bits have flipped."""
@@ -72,7 +51,7 @@ def anywhere(sent):
 def check():
     network, nodes = Network(), [Node(f"n{n}") for n in (1, 2, 3)]
     for node in nodes:
-        network.put_before(node)
+        launcher.Relay(node, network.convey)
     launcher.Cluster(nodes).bootstrap("--initial-ranges 3")
     clients = [node.redis(tls=False, password=False) for node in nodes]
     for client in clients:

@@ -5,7 +5,6 @@ The placement driver has a node of its own. A frozen node stands for one behind 
 
 import contextlib
 import signal
-import socket
 import sys
 import threading
 import time
@@ -17,7 +16,7 @@ import botocore.exceptions
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "security"))
 
-from lab import Node, run, until  # noqa: E402
+from lab import Node, launcher, run, until  # noqa: E402
 
 
 class Connection:
@@ -33,31 +32,6 @@ class Connection:
             self.socket.sendall(f"{command}\r\n".encode())
             return self.file.readline().decode().strip()
         return ""
-
-
-class Gate:
-    """Stands before a node's gRPC port. Bytes for the node wait while `is_open` is not set."""
-
-    def __init__(self, node):
-        self.node, self.listener, self.is_open = node, socket.create_server((node.host, 0)), threading.Event()
-        self.is_open.set()
-        node.advertised = "%s:%d" % self.listener.getsockname()
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self):
-        while True:
-            client, server = self.listener.accept()[0], socket.socket()
-            server.connect_ex((self.node.host, self.node.ports["gRPC"]))
-            for ends in (client, server), (server, client):
-                threading.Thread(target=self.copy, args=ends, daemon=True).start()
-
-    def copy(self, one, other):
-        with contextlib.suppress(OSError):
-            while data := one.recv(1 << 16):
-                self.is_open.wait()
-                other.sendall(data)
-        with contextlib.suppress(OSError):
-            other.shutdown(socket.SHUT_RDWR)
 
 
 def log_in(node, password):
@@ -104,7 +78,9 @@ def check():
     def start_pd():
         pd.run(f"pd --id pd --addr {pd.address()} --http-port {pd.ports['status']} --data-dir pd")
 
-    gate = Gate(n3)
+    link_is_up = threading.Event()
+    link_is_up.set()
+    launcher.Relay(n3, lambda sent: link_is_up.wait() and sent)
     start_pd()
     start(n1, n2, n3)
     admin, early, _ = [log_in(node, "first") for node in (n1, n2, n3)]
@@ -128,14 +104,14 @@ def check():
     log_in(n3, "second")
 
     print("a login that a node allows while it has not heard of a change ends")
-    gate.is_open.clear()
+    link_is_up.clear()
     n3.process.send_signal(signal.SIGSTOP)
     change_password(admin, "old")
     with frozen(pd, n1, n2):
         n3.process.send_signal(signal.SIGCONT)
         late = Connection(n3)
         print("the late login is answered", late.ask("AUTH second"))
-    gate.is_open.set()
+    link_is_up.set()
     log_in(n3, "old")
     assert not late.ask("EXISTS secret").startswith(":")
 

@@ -20,6 +20,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import diagnostics
@@ -99,6 +100,33 @@ class Node:
         """The node as `diagnostics.keep` takes it."""
         pid = self.process.pid if self.process and self.process.poll() is None else 0
         return diagnostics.Node(self.dir.name, diagnostics.read(self.log_file), pid, self.address("status"), self.address("Redis"))
+
+
+class Relay:
+    """Stands before the gRPC port of a node that has not started yet. All bytes pass through `convey`, which may change them, wait, or
+    end the connection with an `OSError`."""
+
+    def __init__(self, node, convey=bytes):
+        self.convey, listener = convey, socket.create_server((node.host, 0))
+        node.advertised = "%s:%d" % listener.getsockname()
+        threading.Thread(target=self._accept, args=(listener, node), daemon=True).start()
+
+    def _accept(self, listener, node):
+        while True:
+            near, far = listener.accept()[0], socket.socket()
+            if far.connect_ex((node.host, node.ports["gRPC"])):
+                near.close()
+                continue
+            for source, target in (near, far), (far, near):
+                target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                threading.Thread(target=self._copy, args=(source, target), daemon=True).start()
+
+    def _copy(self, source, target):
+        with contextlib.suppress(OSError):
+            while sent := source.recv(1 << 16):
+                target.sendall(self.convey(sent))
+        with contextlib.suppress(OSError):
+            target.shutdown(socket.SHUT_RDWR)
 
 
 class Cluster:

@@ -26,6 +26,28 @@ fn a_green_backup_can_be_restored() {
 }
 
 #[test]
+fn a_flush_without_a_target_is_undone() {
+    check("../backup/bad_days.py outage");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn points_are_taken_of_starved_and_of_distant_nodes() {
+    check("../backup/bad_days.py starved distant killed_after_damage");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn a_full_target_gets_room_and_a_clone_is_shut_out() {
+    let mut probe = Command::new("unshare");
+    probe.args(["--mount", "--net", "ip", "link"]);
+    if !probe.output().is_ok_and(|it| it.status.success()) {
+        skip!("needs root, namespaces and iproute2");
+    }
+    check("../backup/bad_days.py full_target clone");
+}
+
+#[test]
 fn a_secure_cluster_backs_its_tables_up_to_s3() {
     if let Err(error) = Command::new("weed").arg("version").output() {
         skip!("needs seaweedfs from conda-forge: {error}");

@@ -33,6 +33,11 @@ fn the_load_of_tenants_is_shown_and_limited_users_are_slowed() {
 }
 
 #[test]
+fn a_tenant_changes_no_answer_of_its_neighbours() {
+    check("../production/neighbours.py");
+}
+
+#[test]
 fn searches_see_each_write_through_splits_kills_and_a_restore() {
     check("../production/search.py");
 }

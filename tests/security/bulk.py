@@ -5,6 +5,8 @@ import sys
 import tarfile
 from pathlib import Path
 
+import boto3
+
 sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
 
 from clusters import Node, create_table, rangekv, refused, run, until  # noqa: E402
@@ -52,6 +54,25 @@ def keys():
     replica.disconnect()
 
 
+def begin_import(client, name, prefix, **more):
+    table = {"TableName": name, "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}], "BillingMode": "PAY_PER_REQUEST",
+             "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "N"}]}
+    source = {"S3Bucket": "files", "S3KeyPrefix": prefix}
+    begun = client.import_table(S3BucketSource=source, InputFormat="DYNAMODB_JSON", TableCreationParameters=table, **more)
+    return lambda: client.describe_import(ImportArn=begun["ImportTableDescription"]["ImportArn"])["ImportTableDescription"]
+
+
+def imports_need_the_right_to_read():
+    """The prefix `out` has an export of the table `orders`."""
+    for name, more, status in ("shop", "", "FAILED"), ("office", "--allow read:ord*", "COMPLETED"):
+        key = json.loads(node.ctl(f"--json --secure certs --client admin key create {name} --allow all:{name}-* {more}"))
+        client = boto3.client("dynamodb", "local", endpoint_url=f"https://{node.address('DynamoDB')}", verify="certs/ca.crt",
+                              aws_access_key_id=key["id"], aws_secret_access_key=key["secret"])
+        describe = until("the key is known", lambda: begin_import(client, f"{name}-copy", "out/", InputCompressionType="GZIP"))
+        ended = until("the import has ended", lambda: (it := describe())["ImportStatus"] != "IN_PROGRESS" and it)
+        assert ended["ImportStatus"] == status and (status == "COMPLETED" or "neither scan nor import" in ended["FailureMessage"]), ended
+
+
 def tables():
     client = node.dynamo()
     create_table(client, "orders")
@@ -63,13 +84,14 @@ def tables():
     client.restore_table_to_point_in_time(SourceTableName="orders", TargetTableName="copy", UseLatestRestorableTime=True)
     logged(who, "RestoreTableToPointInTime", "copy SourceTableName=orders")
 
+    until("the export has ended", lambda: list(Path("bucket/out").rglob("manifest-summary.json")))
+    imports_need_the_right_to_read()
+
     Path("bucket/bad").write_text('{"Item":{"id":{"N":"1"},"s":{"SS":["needle","needle"]}}}\n{"Item":{"id":{"N":"needle"}}}\n')
-    table = {"TableName": "bad", "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}], "BillingMode": "PAY_PER_REQUEST",
-             "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "N"}]}
-    begun = client.import_table(S3BucketSource={"S3Bucket": "files", "S3KeyPrefix": "bad"}, InputFormat="DYNAMODB_JSON", TableCreationParameters=table)
+    describe = begin_import(client, "bad", "bad")
     logged(who, "ImportTable", "S3KeyPrefix=bad")
     until("the import has ended", lambda: "ItemValidationError" in node.log())
-    assert "needle" in client.describe_import(ImportArn=begun["ImportTableDescription"]["ImportArn"])["ImportTableDescription"]["FailureMessage"]
+    assert "needle" in describe()["FailureMessage"]
 
 
 def check():

@@ -216,10 +216,7 @@ impl RangeByteCounts {
         let count = counts.get(counts.partition_point(|it| it.span.1 <= *key));
         if let Some(count) = count.filter(|it| it.span.0 <= *key && it.counter(key).is_some()) {
             let counted = (db, count.bytes(db));
-            count
-                .renames
-                .lock()
-                .note(counted, key, copied_bytes, now_ms);
+            count.renames.lock().note(counted, copied_bytes, now_ms);
         }
     }
 

@@ -2,9 +2,8 @@
 //!
 //! Such a rename copies the value's elements, and garbage collection removes the old ones later. Meanwhile the copy is left out of the count.
 //!
-//! Invariant: the count never falls below its value before the first of these renames. So renames don't make room in a full database.
+//! Invariant: only the largest copy is left out, and the count never falls below its value before the first of these renames. So renames don't make room in a full database.
 
-use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// Smaller values are not worth it.
@@ -19,33 +18,26 @@ const BYTES_PER_MS: u64 = 4_000;
 pub(super) struct RecentRenames(BTreeMap<u8, DatabaseRenames>);
 
 struct DatabaseRenames {
-    /// By the new record key. A command may be evaluated several times.
-    copied_bytes: BTreeMap<Bytes, u64>,
+    /// Of the largest value.
+    copied_bytes: u64,
     bytes_before: u64,
     began_ms: u64,
     /// Garbage has been seen since the last rename.
     has_had_garbage: bool,
 }
 
-impl DatabaseRenames {
-    fn bytes(&self) -> u64 {
-        self.copied_bytes.values().sum()
-    }
-}
-
 impl RecentRenames {
-    /// Notes that a rename is about to write `copied_bytes` at `key`, in a database that has `bytes` in this range.
-    pub fn note(&mut self, (db, bytes): (u8, u64), key: &[u8], copied_bytes: u64, now_ms: u64) {
+    /// Notes that a rename is about to write `copied_bytes` in a database that has `bytes` in this range.
+    pub fn note(&mut self, (db, bytes): (u8, u64), copied_bytes: u64, now_ms: u64) {
         if copied_bytes >= BYTES_MIN {
             let renames = self.0.entry(db).or_insert_with(|| DatabaseRenames {
-                copied_bytes: BTreeMap::new(),
+                copied_bytes,
                 bytes_before: bytes,
                 began_ms: now_ms,
                 has_had_garbage: false,
             });
             renames.has_had_garbage = false;
-            let key = Bytes::copy_from_slice(key);
-            renames.copied_bytes.insert(key, copied_bytes);
+            renames.copied_bytes = renames.copied_bytes.max(copied_bytes);
         }
     }
 
@@ -53,7 +45,7 @@ impl RecentRenames {
     pub fn without_copies(&self, db: u8, bytes: u64) -> u64 {
         let counted = |it: &DatabaseRenames| {
             let least = bytes.min(it.bytes_before);
-            bytes.saturating_sub(it.bytes()).max(least)
+            bytes.saturating_sub(it.copied_bytes).max(least)
         };
         self.0.get(&db).map_or(bytes, counted)
     }
@@ -61,15 +53,40 @@ impl RecentRenames {
     /// Forgets the renames of databases whose garbage has come and gone, or takes too long.
     pub fn expire(&mut self, now_ms: u64, has_garbage: impl Fn(u8) -> bool) {
         self.0.retain(|db, it| {
-            let largest = it.copied_bytes.values().max().unwrap_or(&0);
             let has_garbage = has_garbage(*db);
             it.has_had_garbage |= has_garbage;
             (has_garbage || !it.has_had_garbage)
-                && now_ms < it.began_ms + TIME_MS + largest / BYTES_PER_MS
+                && now_ms < it.began_ms + TIME_MS + it.copied_bytes / BYTES_PER_MS
         });
     }
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_copy_is_left_out_until_the_old_value_is_gone_and_makes_no_room() {
+        let mut renames = RecentRenames::default();
+        for _ in 0..2 {
+            renames.note((1, 10 * MIB), 8 * MIB, 0);
+        }
+        let counted = [9, 10, 18, 20].map(|it| renames.without_copies(1, it * MIB) / MIB);
+        assert_eq!(counted, [9, 10, 10, 12]);
+        assert_eq!(renames.without_copies(2, 18 * MIB), 18 * MIB);
+        for has_garbage in [false, true, true, false] {
+            assert!(!renames.is_empty());
+            renames.expire(1_000, |_| has_garbage);
+        }
+        assert!(renames.is_empty());
+        renames.note((1, 0), MIB, 0);
+        renames.expire(60_000, |_| true);
+        assert!(renames.is_empty(), "garbage that stays must count");
     }
 }

@@ -130,12 +130,11 @@ mod tests {
             Some(Bytes::from("return 1"))
         );
         (0..3).for_each(|n| drop(scripts.add(&long(n), true)));
-        assert_eq!(
-            scripts.find(loaded.as_bytes()),
-            None,
+        assert!(
+            scripts.usage.lock().bytes <= BYTES_MAX,
             "loaded ones are bounded too"
         );
-        scripts.add(&source("return 1".into()), true);
+        assert!(scripts.find(loaded.as_bytes()).is_some(), "it is in use");
         scripts.clear();
         assert_eq!(scripts.find(loaded.as_bytes()), None);
     }

@@ -104,7 +104,7 @@ impl Node {
 
     /// A second passes.
     fn greet(&self) {
-        self.forwarder.tick();
+        self.forwarder.tick(0);
         self.hear();
     }
 

@@ -106,6 +106,11 @@ fn parameters_wildcards_and_ranked_tags() {
         FT.SEARCH i `@g:{été}=>{$weight:2} | @g:{theirs}=>{$weight:5}` NOCONTENT → [2 3 2]
         FT.SEARCH i `invoice the one` NOCONTENT SLOP 0 → [0]
         FT.SEARCH i `(invoice one)=>{$weight:2}` NOCONTENT SLOP 0 → [0]
+        FT.SEARCH i `(invoice one)=>{$slop:5}` NOCONTENT SLOP 0 → [1 3]
+        FT.SEARCH i `(invoice|bill) one` NOCONTENT SLOP 0 → [0]
+        FT.SEARCH i `(invoice|bill) one` NOCONTENT SLOP 1 → [1 3]
+        FT.SEARCH i `(number|bill) one` NOCONTENT SLOP 0 → [1 3]
+        FT.SEARCH i `one (number|bill)` NOCONTENT SLOP 0 INORDER → [0]
     ",
     );
 }

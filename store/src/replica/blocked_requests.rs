@@ -22,7 +22,7 @@ use crate::pop_front_if;
 use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::{Evaluator, KeyWaitRequest, LockKeyChange, View, WaitersToWake, WOKEN};
-use crate::tenants::{Tenant, TenantSet};
+use rangekv_model::tenants::{Tenant, TenantSet};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 

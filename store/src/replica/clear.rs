@@ -9,7 +9,7 @@
 //! Apply: the spans become range deletions in the round's batch, together with the applied index (one-batch). They
 //!   are blind writes and may be replayed.
 //!
-//! Invariant cleared-for-all: nobody knows which lock keys were removed, so all lock keys of the spans' [tenants](crate::tenants) count as written:
+//! Invariant cleared-for-all: nobody knows which lock keys were removed, so all lock keys of the spans' [tenants](rangekv_model::tenants) count as written:
 //! for `WATCH`, slow evaluations, blocked commands, readers on other threads, and those who keep copies. A span among the records of one
 //! lock key holds only garbage, so nobody hears of it.
 //!
@@ -22,8 +22,8 @@ use crate::consistent_read::SeqlockTable;
 use crate::metrics::Refusal;
 use crate::notices;
 use crate::payload;
-use crate::tenants::TenantSet;
 use bytes::Bytes;
+use rangekv_model::tenants::TenantSet;
 use std::sync::atomic::Ordering;
 
 /// `[start, end)`; `end` is never empty.

@@ -33,7 +33,7 @@ use crate::payload::{self, WriteLimits};
 use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, KeyLookupCounts, Txn, View, SEED_STEP};
-use crate::tenants::tenant_of;
+use rangekv_model::tenants::tenant_of;
 use rangekv_model::time_budget::used_ns;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, ReplySink, RequestBody, RequestError, StoreId};
 use std::collections::BTreeSet;
@@ -375,8 +375,7 @@ impl Replica {
         let below: &dyn View = if heeds { &touching } else { &view };
         let (first, is_sampled) = (FirstKeyView::of(below), self.cell.is_sampled());
         let txn = Txn::new(if is_sampled { &first } else { below });
-        let version = descriptor.epoch.version;
-        let remembered = lead.memory.over(self.range, version, lead.term);
+        let remembered = (lead.memory).over(self.range, descriptor.epoch.version, lead.term);
         let sees_locks = !(read_only && bugs::active(Bug::ExpiryOverLocks));
         let held = |from: &[u8]| sees_locks.then(|| lead.table.first_from(from).cloned())?;
         let mut txn = txn
@@ -396,6 +395,7 @@ impl Replica {
         let (parking, notes) = (txn.take_parking(), txn.take_notes());
         let (author, cleared) = (txn.author(), txn.take_cleared());
         let (footprint, steps) = (txn.footprint(), steps_max - txn.steps_left());
+        lead.request_streams.steps += steps;
         let has_hidden_elements = txn.has_hidden_elements();
         let (is_handed_back, writes) = (txn.is_handed_back(), txn.into_writes());
         if is_sampled {

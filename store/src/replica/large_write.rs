@@ -59,6 +59,8 @@ pub(super) struct WriteChunks {
     lock_keys: Vec<Bytes>,
     /// Lock keys that others may only read meanwhile, see [`Evaluator::guard`].
     guards: BTreeSet<Bytes>,
+    /// The hashes of the lock keys whose metadata record is written.
+    metadata_records: Vec<u64>,
     /// The marks of the written lock keys.
     marks: Vec<u16>,
     /// The first and the last key.
@@ -94,6 +96,10 @@ impl WholeOrChunked {
             if let Some(lock_key) =
                 lock_key.filter(|lock_key| chunks.lock_keys.last().is_none_or(|l| l != lock_key))
             {
+                // A lock key sorts before its other records.
+                if lock_key.len() == key.len() {
+                    chunks.metadata_records.push(watch::hash(key));
+                }
                 chunks.lock_keys.push(key.slice(..lock_key.len()));
                 chunks.marks.push(SeqlockTable::of(lock_key));
             }
@@ -143,7 +149,7 @@ impl WholeOrChunked {
                     .filter(|key| model.lock_key(key).len() == key.len());
                 Box::new(own.map(|key| watch::hash(key)))
             }
-            WholeOrChunked::InChunks(_) => self.lock_keys(model),
+            WholeOrChunked::InChunks(chunks) => Box::new(chunks.metadata_records.iter().copied()),
         }
     }
 }

@@ -26,6 +26,8 @@ pub(super) struct RequestStreams {
     /// The requests in all queues.
     queued: usize,
     rejected: RejectedStreams,
+    /// Of all evaluations so far.
+    pub steps: u64,
 }
 
 #[derive(Default)]
@@ -122,6 +124,11 @@ impl Replica {
         &mut lead.request_streams
     }
 
+    /// The steps of all evaluations of this leader on the worker.
+    pub(super) fn steps_so_far(&self) -> u64 {
+        self.lead.as_ref().map_or(0, |it| it.request_streams.steps)
+    }
+
     /// Queues or refuses a new request if its request stream is stalled or rejected. Otherwise returns it.
     #[inline]
     pub(super) fn enter_request_stream(
@@ -164,7 +171,7 @@ impl Replica {
         None
     }
 
-    /// Handles the queued requests of the request streams that may go on, until each stalls again or is empty.
+    /// Handles the queued requests of the request streams that may go on, until each stalls again, is empty, or has had its share of the round.
     pub(super) fn resume_request_streams(&mut self, ctx: &mut ReplicaContext<'_>) {
         let Some(lead) = self
             .lead
@@ -173,7 +180,10 @@ impl Replica {
         else {
             return;
         };
-        for connection in lead.resumable_request_streams().collect::<Vec<_>>() {
+        let resumable = Vec::from_iter(lead.resumable_request_streams());
+        let share = ctx.config.turn_steps_max() / resumable.len().max(1) as u64;
+        for connection in resumable {
+            let until = self.steps_so_far().saturating_add(share);
             while let Some(waiter) = self.next_in_request_stream(connection) {
                 let descriptor = self.descriptor.as_ref().expect("it leads");
                 if waiter.request.version != descriptor.epoch.version {
@@ -184,6 +194,9 @@ impl Replica {
                     .and_then(|it| self.unless_out_of_memory(it))
                 {
                     self.dispatch(ctx, waiter, false);
+                }
+                if self.steps_so_far() > until {
+                    break;
                 }
             }
         }

@@ -51,13 +51,13 @@ use crate::metrics::{Metrics, Refusal};
 use crate::notices::NOTES;
 use crate::payload::WriteLimits;
 use crate::pending_writes::PendingWrites;
-use crate::tenants::{tenant_of, TenantSet};
 use crate::txn_records::Attempt;
 use crate::watch::{self, WatchTable};
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, SEED_STEP};
 use rangekv_model::footprint::KeyFootprint;
 use rangekv_model::memory::{guarded, is_safe, MemoryCheck, MemoryMeteredView};
+use rangekv_model::tenants::{tenant_of, TenantSet};
 use rangekv_model::time_budget::now_ns;
 use rangekv_proto::{
     ClusterVersion, RangeId, RequestBody, RequestError, RequestStreamTag, UserNameHash, WriteId,
@@ -379,7 +379,9 @@ impl Replica {
         waiter: ReceivedRequest,
         work: SlowTask,
     ) {
-        let lead = self.lead.as_ref().expect("only a leader evaluates");
+        let lead = self.lead.as_mut().expect("only a leader evaluates");
+        let steps = &mut lead.request_streams.steps;
+        *steps = steps.saturating_add(ctx.config.evaluation_steps_max);
         // A read that could not remove what had expired begins again as a write.
         let has_written = lead.table.is_slow(waiter.place);
         let (evaluator, reads) = match (&work, waiter.request.body.command()) {
@@ -851,9 +853,12 @@ impl Replica {
                 self.admit(ctx, change.waiter, false);
             }
         }
+        let until = self
+            .steps_so_far()
+            .saturating_add(ctx.config.turn_steps_max());
         for _ in 0..TURNS_MAX {
             let may_be_slow = !self.yields(ctx.now);
-            if self.blocked() {
+            if self.blocked() || self.steps_so_far() > until {
                 break;
             }
             let lead = self.lead.as_mut().expect("others are blocked");

@@ -100,6 +100,17 @@ pub(super) fn charge(text_bytes: usize) {
     make(2 * size_of::<QueryNode>() + 4 * text_bytes);
 }
 
+/// Whether a `$slop` or `$inorder` has made it more than a phrase.
+fn has_distance(node: &QueryNode) -> bool {
+    spend(1);
+    match node {
+        QueryNode::Near { slop, in_order, .. } => (*slop, *in_order) != (0, true),
+        QueryNode::And(children) | QueryNode::Or(children) => children.iter().any(has_distance),
+        QueryNode::Weighted(_, child) => has_distance(child),
+        _ => false,
+    }
+}
+
 /// Makes the words of an intersection stand near each other. A command's option `is_global`, and an attribute is not.
 fn near(node: QueryNode, slop: Option<usize>, in_order: bool, is_global: bool) -> QueryNode {
     if slop.is_none() && !in_order {
@@ -109,8 +120,10 @@ fn near(node: QueryNode, slop: Option<usize>, in_order: bool, is_global: bool) -
     let inner = |child| near(child, slop, in_order, is_global);
     match node {
         QueryNode::And(children) => {
-            // A nested intersection has its own words.
-            let is_word = |it: &QueryNode| !matches!(it, QueryNode::And(_)) && it.words().is_some();
+            // A nested intersection has its own words, and an attribute's distance counts for more than the query's.
+            let is_word = |it: &QueryNode| {
+                !matches!(it, QueryNode::And(_)) && !has_distance(it) && it.words().is_some()
+            };
             let (words, others): (Vec<_>, Vec<_>) = children.into_iter().partition(is_word);
             let mut others = Vec::from_iter(others.into_iter().map(inner));
             others.extend((!words.is_empty()).then(|| QueryNode::Near {

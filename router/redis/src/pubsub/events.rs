@@ -215,8 +215,9 @@ pub struct EventForwarder {
     sink: Arc<dyn ReplySink>,
 }
 
-/// Bit in the tokens of greetings. The others are store ids.
+/// Bits in the tokens of greetings, and of keyspace events. The others are store ids.
 const GREETED: u64 = 1 << 63;
+const EVENTS: u64 = 1 << 62;
 
 impl EventForwarder {
     /// For the store that `stores` belong to.
@@ -237,9 +238,10 @@ impl EventForwarder {
             _ => self.hub.peer_subscriptions.listeners(CACHES),
         };
         let encoded = ask.encode();
+        let kind = EVENTS * u64::from(matches!(ask, PubSubRequest::Events(_)));
         for store in to.iter().filter(|store| **store != me) {
             let call = PeerCall::PubSub(encoded.clone());
-            self.stores.call(*store, call, &self.sink, store.0);
+            self.stores.call(*store, call, &self.sink, store.0 | kind);
         }
         if to.contains(&me) {
             self.hub.answer(&ask);
@@ -251,12 +253,22 @@ impl EventForwarder {
         for store in self.hub.peer_subscriptions.listeners(CACHES) {
             self.hub.peer_subscriptions.missed(store);
         }
+        if self.hub.peer_subscriptions.classes().subscriptions() != 0 {
+            for store in self
+                .stores
+                .others()
+                .into_iter()
+                .chain([self.stores.local()])
+            {
+                self.hub.note_lost_events(store);
+            }
+        }
     }
 
-    /// Called every second: greets the others if there is something to say.
-    pub fn tick(&self) {
+    /// Called every second, with the seconds since the start: greets the others if there is something to say.
+    pub fn tick(&self, seconds: u64) {
         self.hub.peer_subscriptions.tick();
-        self.hub.report_losses(&*self.stores);
+        self.hub.report_losses(&*self.stores, seconds);
         let ask = self.hub.greeting();
         let PubSubRequest::Greet(greeting) = &ask else {
             return;
@@ -276,11 +288,14 @@ impl EventForwarder {
 
     /// Takes in what became of a call.
     pub fn on_response(&self, token: u64, response: &Response) {
-        let store = StoreId(token & !GREETED);
+        let store = StoreId(token & !(GREETED | EVENTS));
         if token & GREETED == 0 {
             if response.is_err() {
                 self.hub.peer_subscriptions.missed(store);
                 self.hub.unreached();
+                if token & EVENTS != 0 {
+                    self.hub.note_lost_events(store);
+                }
             }
             return;
         }

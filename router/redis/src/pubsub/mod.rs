@@ -30,6 +30,7 @@ use crate::session::{ClientRegistry, ConnectionControl};
 use bytes::Bytes;
 use database_filter::ConfinedConnections;
 use events::PeerSubscriptions;
+pub use lost_messages::ChannelSelector;
 use lost_messages::LostMessages;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::memory::is_safe;
@@ -261,7 +262,7 @@ impl PubSubHub {
                 self.caches.taken_over(bounds.clone(), &self.confined)
             }
             PubSubRequest::Flushed(db) => self.caches.flushed(*db, &self.confined),
-            PubSubRequest::Lost(channels) => self.cut_off_subscribers(channels),
+            PubSubRequest::Lost(channels) => self.hear_of_losses(channels),
             PubSubRequest::Command(line) => self.show_command(line),
         }
         // The request is carried out.

@@ -75,8 +75,8 @@ pub enum PubSubRequest {
     TakenOver(Bytes),
     /// All keys of this database are being removed; `None` = of all databases. Release 0.2.0 refuses a number, and its clients hear of each key.
     Flushed(Option<u8>),
-    /// Messages of these channels have not arrived. Each has the seconds since its last lost message. An empty list stands for all channels.
-    Lost(Vec<(Bytes, u64)>),
+    /// Messages of these channels have not arrived. Each has the seconds since its last lost message.
+    Lost(Vec<(super::ChannelSelector, u64)>),
     /// A line for `MONITOR`.
     Command(Bytes),
     /// Closes connections, and asks how many.
@@ -170,7 +170,13 @@ impl PubSubRequest {
             Self::TakenOver(bounds) => message(TAKEN_OVER, [bounds]),
             Self::Flushed(db) => message(FLUSHED, &db.map(|it| number(&it.into()))),
             Self::Lost(channels) => {
-                let fields = channels.iter().flat_map(|it| [it.0.clone(), number(&it.1)]);
+                let fields = channels.iter().flat_map(|it| {
+                    [
+                        it.0.name.clone(),
+                        number(&it.0.is_prefix.into()),
+                        number(&it.1),
+                    ]
+                });
                 message(LOST, &Vec::from_iter(fields))
             }
             Self::Command(line) => message(COMMAND, [line]),
@@ -232,8 +238,12 @@ impl PubSubRequest {
             (FLUSHED, 0) if !shard => Self::Flushed(None),
             (FLUSHED, 1) if !shard => Self::Flushed(Some(number(fields.pop()?)?.try_into().ok()?)),
             (LOST, _) if !shard => {
-                let pair = |it: &[Bytes]| Some((it[0].clone(), number(it.get(1)?.clone())?));
-                Self::Lost(fields.chunks(2).map(pair).collect::<Option<_>>()?)
+                let channel = |it: &[Bytes]| {
+                    let [name, is_prefix, age] = <[Bytes; 3]>::try_from(it.to_vec()).ok()?;
+                    let is_prefix = number(is_prefix)? != 0;
+                    Some((super::ChannelSelector { name, is_prefix }, number(age)?))
+                };
+                Self::Lost(fields.chunks(3).map(channel).collect::<Option<_>>()?)
             }
             (KILL, 3..) if !shard => Self::Kill {
                 asker: number(fields.remove(0))?,
@@ -398,7 +408,13 @@ mod tests {
             PubSubRequest::Command(b("+")),
             PubSubRequest::Flushed(None),
             PubSubRequest::Flushed(Some(3)),
-            PubSubRequest::Lost(vec![("news".into(), 2)]),
+            PubSubRequest::Lost(vec![(
+                crate::pubsub::ChannelSelector {
+                    name: b("news"),
+                    is_prefix: true,
+                },
+                2,
+            )]),
             PubSubRequest::Kill {
                 asker: 1 << 52,
                 filter: vec![b("id"), b("7")],

@@ -157,6 +157,25 @@ fn a_scan_returns_what_stays_while_other_keys_come_and_go() {
 }
 
 #[test]
+fn random_keys_differ_under_one_tag_and_are_found_among_expired_ones() {
+    let mut world = World::new(8, 3, Faults::default());
+    for n in 0..500 {
+        world.ask(&format!("MSET {{app}}:job:{n} v {{app}}:user:{n} v"));
+    }
+    // Only a write changes the seed of these ranges.
+    let mut draw = |_| ["SET {app}:job:0 v", "RANDOMKEY"].map(|it| world.ask(it));
+    let found = std::collections::BTreeSet::from_iter((0..1_000).map(&mut draw));
+    assert!(found.len() > 500, "{}", found.len());
+    world.ask("FLUSHALL");
+    for n in 0..10_000 {
+        world.ask(&format!("SET brief{n} v PX 100000000"));
+    }
+    world.ask("SET living v");
+    world.fake.set_clock(|_| 1 << 50);
+    assert_eq!(world.ask("RANDOMKEY"), "$6\r\nliving\r\n");
+}
+
+#[test]
 fn a_scan_goes_through_a_slot_of_many_keys() {
     let mut world = World::new(8, 3, Faults::default());
     let mut expected: Vec<String> = (0..9_000).map(|n| format!("{{t}}{n}")).collect();

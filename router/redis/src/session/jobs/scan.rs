@@ -14,7 +14,7 @@
 //! a key depends on that key alone, not on its neighbours, which come and go. The key is returned once, unless a cursor
 //! is used twice.
 //!
-//! Bounds: a reply carries at most `max(COUNT, 4096)` keys beyond `COUNT`, or an eighth of a larger slot, up to [`SHARE_KEYS_MAX`].
+//! Bounds: a reply carries at most `max(COUNT, 4096)` keys beyond `COUNT`, or an eighth of a larger slot, up to [`SHARE_BYTES_MAX`].
 //! So a million keys under one hash tag take about nine calls, each of which reads them all.
 //! Ordinals or prefixes of keys would be cheaper there, but an ordinal shifts when a key
 //! before it is deleted, and a prefix that fits into 48 bits does not tell such keys apart.
@@ -32,9 +32,11 @@ use std::ops::ControlFlow;
 
 /// Most keys of one slot that are returned at once if `COUNT` is smaller.
 const SLOT_KEYS_MAX: usize = 4096;
-/// A reply has one part in so many of a large slot, but at most so many keys.
+/// A reply has one part in so many of a large slot, but its keys take at most about so much memory.
 const SHARES: usize = 8;
-const SHARE_KEYS_MAX: usize = 1 << 18;
+const SHARE_BYTES_MAX: usize = 16 << 20;
+/// Memory of a key besides its name.
+const KEY_BYTES: usize = 100;
 /// Most records that one page visits.
 const PAGE_RECORDS_MAX: u32 = 10_000;
 /// Pages that find nothing to return, after which the client gets a new cursor.
@@ -67,8 +69,8 @@ enum ScanOrder {
         below: u64,
         found: BTreeMap<u64, Vec<Bytes>>,
         count: usize,
-        /// All keys of the slot that were read.
-        seen: usize,
+        /// All keys of the slot that were read, and their memory.
+        seen: (usize, usize),
     },
 }
 
@@ -142,8 +144,10 @@ impl ScanCall {
                 count,
                 seen,
             } => {
-                *seen += page.len();
-                self.keys_max = self.keys_max.max(SHARE_KEYS_MAX.min(*seen / SHARES));
+                seen.0 += page.len();
+                seen.1 += page.iter().map(|it| it.len() + KEY_BYTES).sum::<usize>();
+                let share = (seen.0 / SHARES).min(seen.0 * SHARE_BYTES_MAX / seen.1.max(1));
+                self.keys_max = self.keys_max.max(share);
                 for key in page {
                     let hash = hash(&key);
                     if keys::slot(&key) == self.slot && (*from..*below).contains(&hash) {
@@ -193,7 +197,7 @@ impl ScanOrder {
             below: HASH_MAX + 1,
             found: BTreeMap::new(),
             count: 0,
-            seen: 0,
+            seen: (0, 0),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Tells the tenants of a range apart, so that the flush of one does not concern the others.
 
+use crate::database::{all_databases, Database, DatabaseSet};
 use bytes::Bytes;
-use rangekv_model::database::{all_databases, Database, DatabaseSet};
 
 /// The number of a Redis database. `None` stands for all other data, such as DynamoDB's tables.
 pub type Tenant = Option<u8>;

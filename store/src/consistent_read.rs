@@ -11,8 +11,7 @@
 //!
 //! Invariants:
 //! - All records that an evaluation reads belong to one moment (one-moment). If a record does not, the evaluation is
-//!   given up and begins again over a snapshot of the engine. So models need not expect a mixture of two states. (A
-//!   scan shows one moment by itself.)
+//!   given up and begins again over a snapshot of the engine, or at the worker if it scans. So models need not expect a mixture of two states.
 //! - Marks and generations change before [`SeqlockTable::changes`] does, and that changes before anything is written. So a
 //!   reader that finds `changes` as it was when all was right need not check the rest again.
 //! - A lock key that is *held* shows only a part of what one command wrote, or is locked by a transaction across ranges that
@@ -35,6 +34,7 @@ use rangekv_model::eval::{give_up, Evaluator, View, Visitor, WriteVisitor};
 use rangekv_model::statistics::StatisticsView;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::hash::BuildHasher;
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
@@ -183,6 +183,7 @@ pub struct ConsistentView<'a> {
     snapshot: OnceCell<Snapshot>,
     /// The evaluation was given up for a reason that a snapshot avoids.
     needs_snapshot: Cell<bool>,
+    has_scanned: Cell<bool>,
 }
 
 impl<'a> ConsistentView<'a> {
@@ -203,6 +204,7 @@ impl<'a> ConsistentView<'a> {
             changes: Cell::new(None),
             snapshot: OnceCell::new(),
             needs_snapshot: Cell::new(false),
+            has_scanned: Cell::new(false),
         }
     }
 
@@ -301,6 +303,10 @@ impl<'a> ConsistentView<'a> {
         let unchanged =
             |(mark, was): &(u16, u64)| was & WRITING == 0 && self.marks.load(*mark) == *was;
         if !self.noted.borrow().all().all(unchanged) {
+            // A snapshot would empty the write buffer, and has no span cache. The worker is quicker.
+            if self.has_scanned.get() {
+                give_up();
+            }
             self.give_up_for_snapshot();
         }
         self.changes.set(Some(changes));
@@ -321,17 +327,16 @@ impl<'a> ConsistentView<'a> {
         if self.model.lock_key(end) != lock_key {
             return scan(&**self.snapshot(), visit);
         }
-        // All records of a scan belong to the moment at which it began: one check is enough. The first scan needs it,
-        // too: the lock key may have been held since its mark was noted.
+        // Also at its end: a record may be missing because it was just removed.
         self.note(lock_key);
-        let mut to_check = true;
+        self.has_scanned.set(true);
+        let mut flow = ControlFlow::Continue(());
         scan(self.engine, &mut |key, value| {
-            if std::mem::take(&mut to_check) {
-                self.check();
-            }
-            visit(key, value)
+            self.check();
+            flow = visit(key, value);
+            flow
         });
-        if to_check {
+        if flow.is_continue() {
             self.check();
         }
     }

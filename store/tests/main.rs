@@ -9,6 +9,7 @@ mod priorities;
 mod record_cache;
 mod scripts;
 mod slow_writes;
+mod span_cache;
 mod statistics;
 mod storage_disk;
 mod storage_engine;

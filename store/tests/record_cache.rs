@@ -34,7 +34,7 @@ fn hits(cached: &CachedEngine<MemEngine>) -> u64 {
 
 #[test]
 fn what_was_read_is_known_also_after_it_is_written() {
-    let cached = CachedEngine::new(Arc::new(MemEngine::new()), 1 << 16, 7);
+    let cached = CachedEngine::new(Arc::new(MemEngine::new()), (1 << 16, 0), 7);
     assert_eq!(cached.get(b"k"), None);
     cached.write(&put(b"k", Some(b"1")));
     assert_eq!((cached.get(b"k"), hits(&cached)), (Some("1".into()), 1));
@@ -52,7 +52,7 @@ fn what_was_read_is_known_also_after_it_is_written() {
 
 #[test]
 fn it_stays_within_its_bytes() {
-    let cached = CachedEngine::new(Arc::new(MemEngine::new()), 1 << 16, 7);
+    let cached = CachedEngine::new(Arc::new(MemEngine::new()), (1 << 16, 0), 7);
     for i in 0..10_000_u32 {
         let key = [&[1], &i.to_be_bytes()[..]].concat();
         cached.write(&put(&key, Some(&[3; 100])));
@@ -69,7 +69,7 @@ proptest! {
         steps in prop::collection::vec((0..7_u8, 1..9_u8, any::<u8>()), 1..200)
     ) {
         let engine = Arc::new(MemEngine::new());
-        let cached = CachedEngine::new(engine.clone(), 1 << 10, 7);
+        let cached = CachedEngine::new(engine.clone(), (1 << 10, 0), 7);
         for (step, key, value) in steps {
             let bounds = || (Bytes::from(vec![key]), Bytes::from(vec![key + value % 4]));
             match step {

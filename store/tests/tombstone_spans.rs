@@ -543,33 +543,6 @@ mod rocks {
         });
     }
 
-    /// The tombstones of a set's former members lie between all that are left.
-    #[test]
-    fn a_scan_of_a_short_span_costs_the_same_wherever_records_come_and_go() {
-        use cost::Subject;
-        let (counted, mut rng) = (open(), Rng::new(1));
-        let (mut members, mut steps_before) = (std::collections::VecDeque::new(), 0);
-        for change in 0..5_000 {
-            let mut batch = WriteBatch::default();
-            members.push_back([&[5], &rng.below(1 << 40).to_be_bytes()[..]].concat());
-            batch.put(members[members.len() - 1].clone(), "");
-            if members.len() > 100 {
-                batch.delete(members.pop_front().unwrap());
-            }
-            counted.write(&batch);
-            let mut found = Vec::new();
-            counted.scan((&[5], &[6]), false, &mut |key, _| {
-                found.push(key.to_vec());
-                ControlFlow::Continue(())
-            });
-            let mut expected = Vec::from(members.clone());
-            expected.sort();
-            assert_eq!(found, expected);
-            let steps = counted.steps() - std::mem::replace(&mut steps_before, counted.steps());
-            assert!(change < 500 || steps <= 150, "{steps} steps at {change}");
-        }
-    }
-
     /// The first megabytes come through the block cache, and the rest by another iterator.
     #[test]
     fn a_long_scan_of_a_snapshot_finds_each_record_once() {

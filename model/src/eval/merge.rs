@@ -16,6 +16,9 @@ pub fn merge_scan<T>(
     reverse: bool,
     visit: Visitor<'_>,
 ) {
+    if above.is_empty() {
+        return below.scan_directed(start, end, reverse, visit);
+    }
     let range = entries_within(above, start, end);
     merge_records(range, value_of, below, start, end, reverse, visit);
 }
@@ -23,7 +26,7 @@ pub fn merge_scan<T>(
 /// As [`merge_scan`], for records that are not in a map. `above` has those of `[start, end)`, in
 /// ascending key order.
 pub fn merge_records<'r, T: 'r>(
-    above: impl DoubleEndedIterator<Item = (&'r Bytes, &'r T)> + 'r,
+    mut above: impl DoubleEndedIterator<Item = (&'r Bytes, &'r T)> + 'r,
     value_of: impl Fn(&T) -> Option<&Bytes>,
     below: &dyn View,
     start: &[u8],
@@ -31,24 +34,36 @@ pub fn merge_records<'r, T: 'r>(
     reverse: bool,
     visit: Visitor<'_>,
 ) {
-    let above: Box<dyn Iterator<Item = (&Bytes, &T)>> = if reverse {
-        Box::new(above.rev())
-    } else {
-        Box::new(above)
-    };
+    let above = std::iter::from_fn(|| {
+        if reverse {
+            above.next_back()
+        } else {
+            above.next()
+        }
+    });
     let mut above = above.peekable();
-    let is_before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
+    if above.peek().is_none() {
+        return below.scan_directed(start, end, reverse, visit);
+    }
     let visit_above = |visit: Visitor<'_>, (key, value): (&Bytes, &T)| {
         value_of(value).map_or(ControlFlow::Continue(()), |value| visit(key, value))
     };
     let mut step = |key: &[u8], value: &[u8]| {
-        while let Some(earlier) = above.next_if(|(other, _)| is_before(other, key)) {
-            visit_above(visit, earlier)?;
+        while let Some((other, _)) = above.peek() {
+            let order = if reverse {
+                key.cmp(other)
+            } else {
+                other[..].cmp(key)
+            };
+            if order.is_gt() {
+                break;
+            }
+            visit_above(visit, above.next().expect("it was just seen"))?;
+            if order.is_eq() {
+                return ControlFlow::Continue(());
+            }
         }
-        match above.next_if(|(other, _)| *other == key) {
-            Some(newer) => visit_above(visit, newer),
-            None => visit(key, value),
-        }
+        visit(key, value)
     };
     let mut flow = ControlFlow::Continue(());
     below.scan_directed(start, end, reverse, &mut |key, value| {

@@ -62,7 +62,7 @@ pub struct OpenedStore {
 
 /// Opens the data of a store that is a member of a cluster, and creates its initial ranges if that was
 /// not done yet. Blocks on the disk. A quarter of the caches, up to [`RECORDS_BYTES_MAX`], is for single
-/// records that are read again and again, the rest for blocks of files, with their indexes and filters.
+/// records that are read again and again, an eighth for scans, and the rest for blocks of files, with their indexes and filters.
 pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<OpenedStore> {
     let me = membership
         .identity()
@@ -72,9 +72,10 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
     membership.with_data(|data| data.check_state(&records))?;
     let records_bytes = (memory.cache / 4).min(RECORDS_BYTES_MAX);
     let (recent_bytes, expiries_bytes) = (records_bytes / 4, memory.cache / 10);
+    let spans_bytes = memory.cache / 8;
     let config = RocksConfig {
         block_cache_bytes: usize::try_from(
-            memory.cache - records_bytes - recent_bytes - expiries_bytes,
+            memory.cache - records_bytes - spans_bytes - recent_bytes - expiries_bytes,
         )?,
         memtable_bytes: usize::try_from(memory.memtable)?,
         ..RocksConfig::default()
@@ -85,8 +86,9 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
     let statistics = StatisticsEngine::open(rocks, &RedisModel).with_cache(recent);
     let statistics = Arc::new(statistics.with_memory_index(usize::try_from(expiries_bytes)?));
     let engine = with_write_buffer(statistics.clone())?;
+    let cached_bytes = (records_bytes, usize::try_from(spans_bytes)?);
     let engine: Arc<dyn StateEngine> =
-        Arc::new(CachedEngine::new(engine, records_bytes, rand::random()));
+        Arc::new(CachedEngine::new(engine, cached_bytes, rand::random()));
     let (mut disk, pins) = (FileDisk::open(&log)?, PinnedFiles::default());
     disk.pin_segments(pins.clone())
         .context("opening the log's segments")?;

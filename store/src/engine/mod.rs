@@ -6,6 +6,7 @@
 //!   replays what a crash loses, from the applied index found in the surviving cut.
 //! - [`StateEngine::install`] is atomic, and durable when it returns.
 //! - A thread that sees a write, by a record that is there or gone, also sees everything that the writer did before it.
+//! - A scan shows one moment, unless it is [narrow](is_narrow) and reads the newest state.
 //!
 //! Reads and writes never return an error. A storage fault concerns this store alone, so it ends
 //! the process with a message, and another replica takes over. Only opening returns errors, and [`View::try_scan`].
@@ -15,17 +16,29 @@ pub mod mem;
 pub mod record_cache;
 #[cfg(feature = "rocks")]
 pub mod rocks;
+pub mod span_cache;
 pub mod statistics;
 pub mod tombstone_spans;
 pub mod unreadable;
 pub mod write_buffer;
 
 use crate::bugs::{self, Bug};
+use crate::meta::is_user_key;
 use crate::metrics::MetricFamily;
 use bytes::Bytes;
+use rangekv_model::database::HEADER_BYTES;
 use rangekv_model::eval::View;
 use std::any::Any;
 use std::sync::Arc;
+
+/// Whether `[start, end)` is not empty, and lies among users' keys with the same first four bytes, as the elements of a collection do.
+///
+/// A narrow scan of the newest state is put together from caches and the engine. Records that another thread writes meanwhile may be
+/// old or new, each by itself.
+pub fn is_narrow((start, end): (&[u8], &[u8])) -> bool {
+    let header = start.get(..HEADER_BYTES);
+    header.is_some_and(|it| end.starts_with(it)) && start < end && is_user_key(start)
+}
 
 /// Writes applied together, in order.
 #[derive(Clone, Debug, Default)]

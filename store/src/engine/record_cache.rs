@@ -1,8 +1,8 @@
 //! A cache of records in front of a state engine.
 //!
 //! RocksDB looks for a record in skip lists and blocks. That takes some microseconds, mostly cache misses and locks.
-//! Here it takes a lookup in a hash table. The cache also remembers that a record does not exist. Scans and snapshots
-//! bypass the cache. Reads get faster, a plain SET does not (`docs/design/performance.md`).
+//! Here it takes a lookup in a hash table. The cache also remembers that a record does not exist. Scans have a
+//! [cache of their own](SpanCache), and snapshots bypass both. Reads get faster, a plain SET does not (`docs/design/performance.md`).
 //!
 //! Invariants:
 //! - The cache shows nothing that the engine would not show (cache-never-older, I15). A record is evicted before its
@@ -16,6 +16,7 @@
 
 use super::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::bugs::{self, Bug};
+use crate::engine::span_cache::SpanCache;
 use crate::meta::is_user_key;
 use crate::metrics::MetricFamily;
 use crate::sync::{AtomicU64, Mutex};
@@ -178,15 +179,16 @@ struct ClearedSpans {
 pub struct CachedEngine<E> {
     engine: Arc<E>,
     records: Records,
+    spans: SpanCache,
     cleared: ClearedSpans,
     stripes: Box<[Mutex<CacheStripe>]>,
     hasher: FixedState,
 }
 
 impl<E: StateEngine> CachedEngine<E> {
-    /// Caches about `bytes` of the records of `engine`. All writes to `engine` must go through this cache. `seed`
+    /// Caches about `bytes` of the single records of `engine`, and `span_bytes` of its scans. All writes to `engine` must go through this cache. `seed`
     /// should be secret: it decides which keys collide.
-    pub fn new(engine: Arc<E>, bytes: u64, seed: u64) -> Self {
+    pub fn new(engine: Arc<E>, (bytes, span_bytes): (u64, usize), seed: u64) -> Self {
         let options = OptionsBuilder::new()
             .estimated_items_capacity((bytes / RECORD_BYTES_USUAL) as usize)
             .weight_capacity(bytes)
@@ -197,6 +199,7 @@ impl<E: StateEngine> CachedEngine<E> {
         CachedEngine {
             engine,
             records: Cache::with_options(options, RecordWeigher, hasher.clone(), lifecycle),
+            spans: SpanCache::new(span_bytes, seed),
             cleared: ClearedSpans::default(),
             stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
             hasher,
@@ -356,11 +359,11 @@ impl<E: StateEngine> View for CachedEngine<E> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.engine.scan(start, end, visit);
+        self.spans.scan(&*self.engine, (start, end), false, visit);
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.engine.scan_reverse(start, end, visit);
+        self.spans.scan(&*self.engine, (start, end), true, visit);
     }
 }
 
@@ -380,10 +383,15 @@ impl<E: StateEngine> StateEngine for CachedEngine<E> {
         for ((key, value), number) in kept().zip(numbers) {
             self.end(key, value.as_ref(), number);
         }
+        self.spans.apply(batch);
     }
 
     fn is_in_memory(&self, key: &[u8]) -> bool {
         self.known(key).is_some() || self.engine.is_in_memory(key)
+    }
+
+    fn begins_in_memory(&self, bounds: (&[u8], &[u8]), reverse: bool) -> bool {
+        self.spans.has_beginning(bounds, reverse) || self.engine.begins_in_memory(bounds, reverse)
     }
 
     fn get_durable(&self, key: &[u8]) -> Option<Bytes> {
@@ -422,6 +430,8 @@ impl<E: StateEngine> StateEngine for CachedEngine<E> {
             clear
         };
         self.clear_during(ranges, || self.engine.install(clear, staged, puts));
+        self.spans.forget(ranges);
+        self.spans.apply(puts);
     }
 
     fn families(&self) -> Vec<MetricFamily> {
@@ -442,6 +452,12 @@ impl<E: StateEngine> StateEngine for CachedEngine<E> {
                 "rangekv_record_cache_bytes",
                 "Memory of the record cache, overhead included.",
                 records.weight(),
+            )
+            .in_bytes(),
+            MetricFamily::gauge(
+                "rangekv_span_cache_bytes",
+                "Memory of the cache of spans that are scanned often.",
+                self.spans.bytes() as u64,
             )
             .in_bytes(),
         ]);

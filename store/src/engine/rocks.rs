@@ -15,7 +15,6 @@ mod metrics;
 mod open;
 mod reclaim;
 mod sorted_reads;
-mod span_cache;
 mod sst_check;
 pub mod threads;
 mod tuning;
@@ -35,9 +34,7 @@ use file_shrinker::FileShrinker;
 use rangekv_model::eval::{continue_if, View, Visitor};
 use reclaim::ReclaimableSpans;
 use rocksdb::{properties, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions, DB};
-use span_cache::SpanCache;
 use std::io;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -56,9 +53,6 @@ const SIZE_BY_FILES_BYTES: u64 = 32 << 20;
 /// as a flush takes a processor.
 const OLD_VERSIONS_MAX: u64 = 250_000;
 
-/// A scan that steps over more tombstones than this, and more than half as many as records, leaves a cached span.
-const TOMBSTONES_MIN: u64 = 24;
-
 /// RocksDB compacts level 0 when it has so many files.
 const COMPACTED_FILES: u64 = 4;
 
@@ -75,7 +69,6 @@ pub struct RocksEngine {
     /// So many more files than usual may be in level 0 (install-stalls-no-write).
     level0_extra: AtomicU64,
     tombstone_spans: Arc<TombstoneSpans>,
-    span_cache: SpanCache,
     _shrinker: FileShrinker,
     /// Old versions of records that scans have stepped over since the last flush that was asked for.
     old_versions: Arc<AtomicU64>,
@@ -115,7 +108,6 @@ impl RocksEngine {
             ingesting: Default::default(),
             level0_extra: AtomicU64::new(0),
             tombstone_spans: Arc::default(),
-            span_cache: SpanCache::default(),
             _shrinker: shrinker,
             old_versions: Arc::default(),
             cleared: ReclaimableSpans::default(),
@@ -196,35 +188,11 @@ impl RocksEngine {
         if view::is_empty(start, end) {
             return;
         }
-        // A cached span has an end.
-        let span_cache = Some(&self.span_cache).filter(|_| !end.is_empty());
-        match span_cache.and_then(|span_cache| span_cache.find(start, end)) {
-            Some(records) if reverse => return records.scan_reverse(start, end, visit),
-            Some(records) => return records.scan(start, end, visit),
-            None => {}
-        }
-        let before = view::tombstones();
-        let (mut records, mut bytes, mut flow) = (0, 0, ControlFlow::Continue(()));
-        self.scan_tables((start, end), reverse, &mut |key, value| {
-            records += 1;
-            bytes += span_cache::bytes_of(key, value);
-            flow = visit(key, value);
-            flow
-        });
-        let is_slow = view::tombstones() - before > TOMBSTONES_MIN.max(records / 2);
-        if let Some(span_cache) = span_cache.filter(|_| is_slow && flow.is_continue()) {
-            span_cache.learn((start, end), bytes, |visit| {
-                self.scan_tables((start, end), false, visit)
-            });
-        }
-    }
-
-    fn scan_tables(&self, bounds: (&[u8], &[u8]), reverse: bool, visit: Visitor<'_>) {
         let newest = view::LatestView(self);
         let freeze = || view::ScanSnapshot::new(self);
         view::count_old_versions(&self.old_versions, reverse, visit, |visit| {
             self.tombstone_spans
-                .scan(&newest, freeze, bounds, reverse, visit)
+                .scan(&newest, freeze, (start, end), reverse, visit)
         });
     }
 }
@@ -280,11 +248,9 @@ impl StateEngine for RocksEngine {
             }
         }
         let _writing = self.tombstone_spans.writing(batch, None);
-        self.span_cache.writing(Some(batch), || {
-            if let Err(error) = self.db.write_opt(writes, &self.write_options) {
-                damage::fatal(&self.db, "writing to the state engine", &error);
-            }
-        });
+        if let Err(error) = self.db.write_opt(writes, &self.write_options) {
+            damage::fatal(&self.db, "writing to the state engine", &error);
+        }
         if !batch.delete_ranges.is_empty() {
             let last = self.db.latest_sequence_number();
             self.cleared.add(&batch.delete_ranges, last);
@@ -454,6 +420,7 @@ impl StateEngine for RocksEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::ops::ControlFlow;
 
     #[test]
     fn a_flush_is_due_when_scans_step_over_many_old_versions() {

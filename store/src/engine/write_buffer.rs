@@ -1,14 +1,13 @@
 //! The write buffer: applied writes wait in a hash table, and reach the engine sorted and in bulk.
 //!
-//! It has an active and an immutable memtable, as an LSM tree has. Unlike the engine's own memtables, they are not ordered.
+//! It has an active and an immutable memtable, as an LSM tree has. Their keys are put in order only when a scan needs that.
 //!
 //! A small batch costs RocksDB several times as much for each record as a large, sorted one. And of a key that is
 //! written again and again, such as a range's applied index, only the last value has to go there.
 //!
-//! The buffer answers for single records. Whatever needs records in order, or durable, first *settles* it: the caller
-//! moves the buffer to the engine, and then asks the engine. So scans are never merged, and a store that scans all the
-//! time does what it would do without the buffer. Nobody moves more than [`MemtableLimits`] allow. A scan moves nothing if its
-//! keyspace has no record here, so that the placement driver's reads don't make the worker wait for users' writes.
+//! The buffer answers for single records, and is merged into [narrow](is_narrow) scans. Whatever needs more, such as a snapshot or a flush,
+//! first *settles* it: the caller moves the buffer to the engine, and then asks the engine. Nobody moves more than [`MemtableLimits`] allow.
+//! A scan moves nothing if its keyspace has no record here, so that the placement driver's reads don't make the worker wait for users' writes.
 //!
 //! Invariants:
 //! - The engine gets each memtable as one batch, and in their order (memtables-whole). Overwritten values are missing from
@@ -21,12 +20,17 @@
 
 use super::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::bugs::{self, Bug};
+use crate::engine::is_narrow;
 use crate::sync::{AtomicU64, Mutex};
 use bytes::{Bytes, BytesMut};
 use foldhash::fast::FixedState;
-use rangekv_model::eval::{View, Visitor};
+use rangekv_model::database::HEADER_BYTES;
+use rangekv_model::eval::{merge_scan, View, Visitor};
 use rangekv_model::statistics::StatisticsView;
-use std::collections::HashMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound::{Excluded, Included};
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
@@ -67,6 +71,23 @@ fn keyspace_bit(key: &[u8]) -> u64 {
 /// The last value of each key; `None` = removed.
 type Memtable = HashMap<Bytes, Option<Bytes>, FixedState>;
 
+/// The keys of a memtable.
+#[derive(Default)]
+struct KeyOrder {
+    ordered: BTreeSet<Bytes>,
+    /// Those that no scan has needed yet, by [`bucket_of`].
+    new: [Vec<Bytes>; 32],
+}
+
+/// All keys of a narrow scan have the same one.
+fn bucket_of(key: &[u8]) -> usize {
+    key.iter()
+        .take(HEADER_BYTES)
+        .map(|it| usize::from(*it))
+        .sum::<usize>()
+        % 32
+}
+
 #[derive(Default)]
 struct Memtables {
     /// Takes the writes.
@@ -76,6 +97,8 @@ struct Memtables {
     active_keyspaces: u64,
     /// On its way to the engine.
     immutable: Option<Arc<Memtable>>,
+    /// Of the active and of the immutable memtable.
+    orders: [KeyOrder; 2],
     /// Space for the next records.
     block: BytesMut,
 }
@@ -93,6 +116,45 @@ impl Memtables {
     fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         let immutable = || self.immutable.as_ref()?.get(key);
         self.active.get(key).or_else(immutable)
+    }
+
+    /// The first `count` records of a scan, or all if there are fewer.
+    fn first_records(
+        &mut self,
+        (start, end): (&[u8], &[u8]),
+        reverse: bool,
+        count: usize,
+    ) -> BTreeMap<Bytes, Option<Bytes>> {
+        for KeyOrder { ordered, new } in &mut self.orders {
+            ordered.extend(new[bucket_of(start)].drain(..));
+        }
+        let mut found = BTreeMap::new();
+        for order in &self.orders {
+            let mut keys = order
+                .ordered
+                .range::<[u8], _>((Included(start), Excluded(end)));
+            let keys = std::iter::from_fn(|| {
+                if reverse {
+                    keys.next_back()
+                } else {
+                    keys.next()
+                }
+            });
+            for key in keys.take(count) {
+                found.insert(
+                    key.clone(),
+                    self.get(key).expect("a key of a memtable").clone(),
+                );
+            }
+        }
+        while found.len() > count {
+            _ = if reverse {
+                found.pop_first()
+            } else {
+                found.pop_last()
+            };
+        }
+        found
     }
 }
 
@@ -140,20 +202,56 @@ impl<E: StateEngine> BufferedEngine<E> {
                 crate::engine::unreadable::uninterrupted(|| self.move_memtable(&memtable));
                 let mut memtables = self.memtables.lock();
                 memtables.immutable = None;
+                let order = std::mem::take(&mut memtables.orders[1]);
                 self.keyspaces
                     .store(memtables.active_keyspaces, Ordering::Release);
+                drop(memtables);
+                drop(order);
             }
         }
         &self.engine
     }
 
-    /// As [`settle`](Self::settle), if a record of `[start, end)` may be here. An empty `end` is unbounded.
-    fn settle_span(&self, start: &[u8], end: &[u8]) -> &E {
+    fn merge(&self, (start, end): (&[u8], &[u8]), reverse: bool, visit: Visitor<'_>) {
         let last = keyspace_bit(if end.is_empty() { &[u8::MAX] } else { end });
         let bits = (last | (last - 1)) & !(keyspace_bit(start) - 1);
-        match self.keyspaces.load(Ordering::Acquire) & bits {
-            0 => &self.engine,
-            _ => self.settle(),
+        if self.keyspaces.load(Ordering::Acquire) & bits == 0 {
+            return self.engine.scan_directed(start, end, reverse, visit);
+        }
+        if !is_narrow((start, end)) {
+            return self.settle().scan_directed(start, end, reverse, visit);
+        }
+        // Most scans end early, so the parts begin small.
+        let (mut rest, mut count) = ([start, end].map(Cow::from), 8);
+        let mut flow = ControlFlow::Continue(());
+        while flow.is_continue() && rest[0] < rest[1] {
+            let records =
+                (self.memtables.lock()).first_records((&rest[0], &rest[1]), reverse, count);
+            let (near, far) = (usize::from(reverse), usize::from(!reverse));
+            let mut part = rest.clone();
+            if records.len() == count {
+                let (mut keys, beyond) = (records.keys(), if reverse { &[][..] } else { &[0] });
+                let last = if reverse {
+                    keys.next()
+                } else {
+                    keys.next_back()
+                };
+                part[far] = [&last.expect("it is full")[..], beyond].concat().into();
+            }
+            let mut visit = |key: &[u8], value: &[u8]| {
+                flow = visit(key, value);
+                flow
+            };
+            merge_scan(
+                &records,
+                Option::as_ref,
+                &*self.engine,
+                &part[0],
+                &part[1],
+                reverse,
+                &mut visit,
+            );
+            (rest[near], count) = (std::mem::take(&mut part[far]), 8 * count);
         }
     }
 
@@ -170,6 +268,7 @@ impl<E: StateEngine> BufferedEngine<E> {
         let memtable = Arc::new(std::mem::replace(&mut memtables.active, next));
         (memtables.active_bytes, memtables.active_keyspaces) = (0, 0);
         memtables.immutable = Some(memtable.clone());
+        memtables.orders.swap(0, 1);
         Some(memtable)
     }
 
@@ -207,11 +306,11 @@ impl<E: StateEngine> View for BufferedEngine<E> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.settle_span(start, end).scan(start, end, visit);
+        self.merge((start, end), false, visit);
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.settle_span(start, end).scan_reverse(start, end, visit);
+        self.merge((start, end), true, visit);
     }
 }
 
@@ -235,7 +334,9 @@ impl<E: StateEngine> StateEngine for BufferedEngine<E> {
             memtables.active_keyspaces |= keyspace_bit(key);
             let key = memtables.copy(key);
             let value = value.as_ref().map(|value| memtables.copy(value));
-            memtables.active.insert(key, value);
+            if memtables.active.insert(key.clone(), value).is_none() {
+                memtables.orders[0].new[bucket_of(&key)].push(key);
+            }
         }
         self.keyspaces
             .fetch_or(memtables.active_keyspaces, Ordering::Release);

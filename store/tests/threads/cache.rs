@@ -22,7 +22,7 @@ fn cache() -> Arc<CachedEngine<impl StateEngine>> {
     let halt = move || {
         operations.fetch_add(1, Ordering::AcqRel);
     };
-    let cached = CachedEngine::new(Arc::new(Halting(MemEngine::new(), halt)), 1 << 10, 7);
+    let cached = CachedEngine::new(Arc::new(Halting(MemEngine::new(), halt)), (1 << 10, 0), 7);
     write(&cached, 0);
     // Uses the atomics that all threads share.
     assert_eq!(cached.get(b"none"), None);

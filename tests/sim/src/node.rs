@@ -299,7 +299,11 @@ impl Node {
         let (closed, eviction) = (Arc::<ClosedScopes>::default(), EvictionState::new(0));
         let seed = self.seed ^ self.incarnation;
         let (statistics, state) = self.open_engine(seed);
-        let engine = Arc::new(CachedEngine::new(state.clone(), CACHE_BYTES, seed));
+        let engine = Arc::new(CachedEngine::new(
+            state.clone(),
+            (CACHE_BYTES, 48 << 10),
+            seed,
+        ));
         let indexes = self.indexes(shared.clone(), engine.clone());
         let closed_to_search = closed.clone();
         let search = SearchModel {

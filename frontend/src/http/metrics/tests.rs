@@ -62,7 +62,7 @@ fn all() -> Vec<MetricFamily> {
         std::sync::Arc::new(engine),
         &rangekv_model_redis::RedisModel,
     );
-    let engine = CachedEngine::new(std::sync::Arc::new(engine), 1 << 16, 0);
+    let engine = CachedEngine::new(std::sync::Arc::new(engine), (1 << 16, 0), 0);
     let stream = (rangekv_proto::StoreId(2), true);
     let seen = frontends::FrontendCounts {
         frontend: "redis",

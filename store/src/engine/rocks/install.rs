@@ -264,12 +264,9 @@ impl RocksEngine {
         let _writing = self.tombstone_spans.writing(puts, span);
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        self.span_cache.writing(None, || {
-            let paths = files.0.clone();
-            if let Err(error) = self.db.ingest_external_file_opts(&options, paths) {
-                damage::fatal(&self.db, "installing a snapshot", &error);
-            }
-        });
+        if let Err(error) = self.db.ingest_external_file_opts(&options, files.0.clone()) {
+            damage::fatal(&self.db, "installing a snapshot", &error);
+        }
         self.damaged.replaced(&self.db, clear);
     }
 }

@@ -146,6 +146,37 @@ pub(crate) fn remove(set: &Collection, txn: &mut Txn<'_>, place: &[u8], member: 
     }
 }
 
+/// Counts a member at the place `to` instead of `from`; it must have no score record. Most moves stay within an interval, and write nothing.
+pub(crate) fn shift(
+    set: &mut Collection,
+    txn: &mut Txn<'_>,
+    (from, to): (&[u8], &[u8]),
+    member: &[u8],
+) {
+    if level(set, member) > 0 {
+        remove(set, txn, from, member);
+        set.meta.size -= 1;
+        insert(set, txn, to, member);
+        set.meta.size += 1;
+        return;
+    }
+    let (lower, upper) = (from.min(to), from.max(to));
+    for level in 1..=set.meta.height {
+        let first = interval_of(set, txn, level, lower);
+        if upper < set.tail(&first.0) {
+            return;
+        }
+        let second = interval_of(set, txn, level, upper);
+        let (left, entered) = if from < to {
+            (first, second)
+        } else {
+            (second, first)
+        };
+        put_count(txn, left.0, left.1 - 1);
+        put_count(txn, entered.0, entered.1 + 1);
+    }
+}
+
 /// How many members have a place in `[from, to)`, by looking at each.
 fn count_between(set: &Collection, view: &dyn View, from: &[u8], to: &[u8]) -> u64 {
     let (start, end) = (set.sub_key(SCORES, &[from]), set.sub_key(SCORES, &[to]));

@@ -95,6 +95,7 @@ fn text_at<'s>(
     path: &JsonPath,
     format: JsonWhitespace<'_>,
 ) -> TypeResult<Option<Cow<'s, [u8]>>> {
+    let (stored, path) = path.narrow(work, stored)?;
     if path.is_root() && format == JsonWhitespace::default() {
         make(stored.len());
         return Ok(Some(if path.is_legacy() {

@@ -42,8 +42,9 @@ fn inspect(
     let Some(stored) = stored else {
         return instead(JsonInspectError::Key);
     };
-    let document = ParsedJson::read(&work, stored.payload())?.json;
-    let matches = path.select(&work, &document)?;
+    let (part, rest) = path.narrow(&work, stored.payload())?;
+    let document = ParsedJson::read(&work, part)?.json;
+    let matches = rest.select(&work, &document)?;
     if !path.is_legacy() {
         reply.array(matches.len());
         for value in matches {

@@ -1,7 +1,8 @@
 //! JSON documents, as in Redis 8.
 //!
 //! A document is one record, whose payload is compact text. A command parses it, selects values by a [`JsonPath`], and writes the
-//! whole text again if it has changed something. Only a read of the whole document needs no parsing.
+//! whole text again if it has changed something. A read parses only the part to which the names and indexes at the
+//! beginning of its path lead.
 //!
 //! Invariants:
 //! - A stored document is within [`DOCUMENT_BYTES_MAX`], [`VALUES_MAX`] and [`DEPTH_MAX`]. So it can be parsed, and recursion

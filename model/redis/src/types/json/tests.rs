@@ -33,6 +33,26 @@ fn with(document: &str) -> Keyspace {
 }
 
 #[test]
+fn a_part_of_the_text_has_what_the_path_selects_in_the_whole() {
+    let text =
+        r#"{"a\"":"\\","b":["],",{"a":[[],{}],"é":"\"}"},[1,[2]]],"a":{"a":null,"b":{}},"":0}"#;
+    let (work, whole) = (JsonWorkBudget::default(), parse(text.as_bytes()).unwrap());
+    let steps = [
+        "", ".a", ".b", "['a\"']", "['é']", "['']", "[0]", "[1]", "[2]", "[-1]", ".*", "..a",
+    ];
+    for n in 0..steps.len().pow(4) {
+        let path = (0..4).map(|place| steps[n / steps.len().pow(place) % steps.len()]);
+        let path = JsonPath::parse(&format!("${}", String::from_iter(path))).unwrap();
+        let (part, rest) = path.narrow(&work, text.as_bytes()).unwrap();
+        assert_eq!(
+            rest.find(&parse(part).unwrap()),
+            path.find(&whole),
+            "{path:?}"
+        );
+    }
+}
+
+#[test]
 fn commands_answer_as_in_redis() {
     let mut keyspace = Keyspace::new();
     for line in include_str!("replies.txt").lines() {

@@ -70,10 +70,13 @@ pub(crate) fn put(
     if set.put_packed(call, member, &bits).is_some() {
         return;
     }
-    if let Some(old) = old {
-        remove_place(call, set, member, old);
-    }
-    insert(call, set, member, score);
+    let Some(old) = old else {
+        return insert(call, set, member, score);
+    };
+    let (from, to) = (rank::place(old, member), rank::place(score, member));
+    call.txn.delete(score_key(set, &from));
+    rank::shift(set, call.txn, (&from, &to), member);
+    put_records(call, set, &to, member, score);
 }
 
 /// Writes the records of a member that is new in a sorted set that is not packed.
@@ -81,10 +84,14 @@ pub(crate) fn insert(call: &mut CommandCall, set: &mut Collection, member: &[u8]
     let place = rank::place(score, member);
     rank::insert(set, call.txn, &place, member);
     set.meta.size += 1;
+    put_records(call, set, &place, member, score);
+}
+
+fn put_records(call: &mut CommandCall, set: &Collection, place: &[u8], member: &[u8], score: f64) {
     let negative_zero = score == 0.0 && score.is_sign_negative();
     let mark: &'static [u8] = if negative_zero { b"-" } else { b"" };
     call.txn
-        .put(score_key(set, &place), Bytes::from_static(mark));
+        .put(score_key(set, place), Bytes::from_static(mark));
     let bits = Bytes::copy_from_slice(&score.to_bits().to_be_bytes());
     call.txn.put(set.member_key(member), bits);
 }
@@ -102,10 +109,6 @@ pub(crate) fn remove(call: &mut CommandCall, set: &mut Collection, member: &[u8]
         return;
     }
     call.txn.delete(set.member_key(member));
-    remove_place(call, set, member, score);
-}
-
-fn remove_place(call: &mut CommandCall, set: &mut Collection, member: &[u8], score: f64) {
     let place = rank::place(score, member);
     call.txn.delete(score_key(set, &place));
     rank::remove(set, call.txn, &place, member);

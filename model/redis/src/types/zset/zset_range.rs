@@ -285,11 +285,41 @@ fn parse(
 
 impl ZrangeQuery {
     fn find(&self, set: &Collection, view: &dyn View) -> Vec<(Bytes, f64)> {
+        if let ZrangeBounds::Rank(start, stop) = self.range {
+            return self
+                .find_by_rank(set, view, (start, stop))
+                .unwrap_or_default();
+        }
         let Some((from, to)) = self.interval(set, view) else {
             return Vec::new();
         };
         let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
         zset::members_within(set, view, (&from, &to), self.reverse, limit)
+    }
+
+    /// Only the first member is searched for, and not even that at an end of the set.
+    fn find_by_rank(
+        &self,
+        set: &Collection,
+        view: &dyn View,
+        (start, stop): (i64, i64),
+    ) -> Option<Vec<(Bytes, f64)>> {
+        let (start, stop) = range_within(start, stop, set.meta.size)?;
+        let rank = if self.reverse {
+            set.meta.size - start
+        } else {
+            start
+        };
+        let edge = (start > 0)
+            .then(|| rank::place_at(set, view, rank))
+            .flatten();
+        let places = match &edge {
+            Some(to) if self.reverse => (&[][..], &to[..]),
+            Some(from) => (&from[..], EVERYTHING),
+            None => zset::ALL_PLACES,
+        };
+        let count = (stop - start + 1) as usize;
+        Some(zset::members_within(set, view, places, self.reverse, count))
     }
 
     /// The places of the range behind its offset; `None` if no member is wanted.

@@ -6,6 +6,7 @@
 mod filter;
 mod patterns;
 mod select;
+mod skim;
 mod translate;
 
 use super::work_limit::{JsonWorkBudget, TOO_MUCH};

@@ -679,6 +679,11 @@ setup_for_distance() {
     python_packages "$CARGO_TARGET_DIR/applications" tests/redis/applications/requirements.txt
 }
 
+setup_for_peers() {
+    conda_program redis redis-server=8.8
+    conda_program kvrocks kvrocks=2.14
+}
+
 # With the relay. The package `rangekv` decides the features of dependencies, see part_flags.
 build_for_benchmarks() { build_release --package rangekv --package rangekv-bench --bins; }
 
@@ -689,6 +694,7 @@ compare() {
     if ! [[ " $* " =~ \ (--help|-h)\  ]]; then
         setup
         have python3 || install python3
+        [ "${1-}" != applications ] || setup_for_peers
         if [ "${1-}" = ranking ]; then
             python3 -c 'import ensurepip, venv' 2>/dev/null || install python3-venv
             python_packages "$CARGO_TARGET_DIR/tantivy" deploy/bench/scenarios/requirements-ranking.txt
@@ -705,6 +711,7 @@ figures() {
     else
         setup
         setup_for_distance
+        [[ " $* " != *applications* ]] || setup_for_peers
         build_for_benchmarks
     fi
     python_packages "$CARGO_TARGET_DIR/charts" deploy/bench/figures/requirements.txt

@@ -218,6 +218,11 @@ fn custom_template(commands: &[&[String]], value_bytes: usize) -> Vec<TemplateSe
     for words in commands {
         text += &format!("*{}\r\n", words.len());
         for word in *words {
+            if word == "__number__" {
+                let before = TemplateSegment::Bytes(std::mem::take(&mut text).into_bytes());
+                segments.extend([before, TemplateSegment::Number]);
+                continue;
+            }
             let mut placeholders = [
                 ("__key__", KEY_DIGITS, TemplateSegment::KeyDigits),
                 ("__other__", KEY_DIGITS, TemplateSegment::OtherDigits),

@@ -1,4 +1,4 @@
-"""The systems that benchmarks measure: clusters of RangeKV and etcd, and one Redis. tests/launcher starts and ends them.
+"""The systems that benchmarks measure: clusters of RangeKV and etcd, Redis and Kvrocks. tests/launcher starts and ends them.
 
 With `rtt_ms`, servers reach each other through a relay that delays their traffic (bench/src/bin/relay.rs). Clients always reach
 the servers directly. This module needs only Python's standard library:
@@ -388,6 +388,30 @@ class Redis(System):
             "--save", "", "--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", 0,
         ])]
         self.wait("Redis serves", self.serves)
+
+
+class Replicated(System):
+    """A primary with two replicas, of `Redis` or `Kvrocks`. Each syncs every write. Clients use the primary."""
+
+    FLAGS = {
+        "Redis": ["redis-server", "--save", "", "--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", 0,
+                  "--repl-diskless-sync-delay", 0, "--protected-mode", "no"],
+        "Kvrocks": ["kvrocks", "--rocksdb.write_options.sync", "yes"],
+    }
+
+    def __init__(self, lab, name):
+        if name not in self.FLAGS:
+            raise Failure(f"no peer '{name}': expected some of {', '.join(self.FLAGS)}")
+        self.name, self.addresses, self.processes = name, lab.addresses(3), []
+        for n, (host, port) in enumerate(it.split(":") for it in self.addresses):
+            (folder := lab.work / f"{name}{n}").mkdir()
+            self.processes.append(lab.spawn(folder.name, [*lab.wrapper, *self.FLAGS[name], "--bind", host, "--port", port, "--dir", folder]))
+        self.wait(f"{name} serves", self.serves)
+        self.addresses, replicas = self.addresses[:1], self.addresses[1:]
+        for address in replicas:
+            with resp.Connection(address) as replica:
+                replica.ask("SLAVEOF", *self.addresses[0].split(":"))
+                self.wait("the replica follows", lambda: b"master_link_status:up" in replica.ask("INFO", "replication"))
 
 
 class Etcd(System):

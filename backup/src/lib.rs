@@ -1,7 +1,7 @@
 //! Backups of a running cluster, and restores to any second. `docs/design/backup.md` has the design and its invariants.
 //!
 //! As in FoundationDB's backup, pages of the keyspace are read at no particular moment, and log entries are replayed over
-//! them. The difference: there are no versions. The moment is a *consistent point*, for which all stores stand still for a round trip.
+//! them. The difference: there are no versions. The moment is a *consistent point*, for which the stores hold their writes for a round trip.
 //!
 //! In reading order:
 //! - [`environment`] has the traits through which this crate reaches clocks, stores and objects. It has no I/O of its own.

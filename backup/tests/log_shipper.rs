@@ -3,6 +3,7 @@
 use super::memory::{archive, Counting, Memory};
 use futures::executor::block_on;
 use futures::future::ready;
+use futures::FutureExt;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::environment::{BackupEnvironment, CallFuture, SourceCluster};
 use rangekv_backup::log_shipper::{LogShipper, Settings};
@@ -105,6 +106,51 @@ impl SourceCluster for Store {
             other => unreachable!("a log shipper does not ask {other:?}"),
         };
         Box::pin(ready(Ok(answer)))
+    }
+}
+
+/// Two stores that each lead a range. With `true`, the second has changed when its release comes.
+struct TwoStores(Store, bool);
+
+impl SourceCluster for TwoStores {
+    fn describe(&self) -> CallFuture<Description> {
+        let mut description = self.0.describe().now_or_never().unwrap().unwrap();
+        description.stores.push(StoreAddress {
+            store: 2,
+            ..StoreAddress::default()
+        });
+        Box::pin(ready(Ok(description)))
+    }
+
+    fn ask(&self, store: StoreId, question: question::Kind) -> CallFuture<answer::Kind> {
+        let mut answer = self.0.ask(store, question).now_or_never().unwrap().unwrap();
+        if let answer::Kind::Held(held) = &mut answer {
+            let range = held.led[0].range.as_mut().unwrap();
+            range.id = 1 + store.0;
+            *if store.0 == 1 {
+                &mut range.end
+            } else {
+                &mut range.start
+            } = "middle".into();
+            (held.led[0].store, held.records) = (store.0, Some(Default::default()));
+        } else if self.1 && store.0 == 2 {
+            answer = answer::Kind::Released(false);
+        }
+        Box::pin(ready(Ok(answer)))
+    }
+}
+
+/// held-together
+#[test]
+fn a_report_that_is_no_longer_true_at_the_release_gives_no_point() {
+    for has_changed in [false, true] {
+        let stores = TwoStores(Store::default(), has_changed);
+        let point = rangekv_backup::log_shipper::flush_points::take(
+            &stores,
+            &*stores.0.world,
+            "flush".into(),
+        );
+        assert_eq!(block_on(point).is_err(), has_changed);
     }
 }
 

@@ -1,19 +1,22 @@
-"""Restore points are taken on bad days: with starved or distant nodes, without a target, and beside a clone.
+"""Restore points are taken on bad days: with starved or distant nodes, with a slow target or none, and beside a clone.
 
     bad_days.py BINARY [PART ...]
 """
 
 import contextlib
 import ctypes
+import http.server
 import itertools
 import os
 import random
+import re
 import shutil
 import signal
 import subprocess
 import sys
 import threading
 import time
+import urllib.parse
 from pathlib import Path
 
 from clusters import BINARY, ROOT, Clients, Cluster, Node, launcher, rangekv, run, until
@@ -139,6 +142,56 @@ def outage():
     undo_flush(cluster)
     until("the gap is shown", lambda: cluster.backup()["gaps_ms"] and "no restore point between" in cluster.nodes[0].ctl("status"))
     assert cluster.ask(f"backup list {cluster.archive}")["gaps_ms"] and "There is a gap" in rangekv(f"backup list {cluster.archive}")
+    yield cluster
+
+
+class SlowBucket(http.server.BaseHTTPRequestHandler):
+    """As much of S3 as a backup needs. It takes about two full objects a second."""
+
+    protocol_version, objects = "HTTP/1.1", {}
+
+    def answer(self, status, body=b""):
+        self.send_response_only(status)
+        for header in ("Content-Length", len(body)), ("ETag", '"any"'), ("Last-Modified", self.date_time_string()):
+            self.send_header(*header)
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_PUT(self):
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        time.sleep(len(body) / 1.5e6)
+        self.answer(200 if self.objects.setdefault(self.path, body) is body else 412)
+
+    def do_GET(self):
+        query = urllib.parse.parse_qs(urllib.parse.urlparse(self.path).query)
+        if "list-type" not in query:
+            return self.answer(200 if self.path in self.objects else 404, self.objects.get(self.path, b""))
+        sizes = sorted((path.removeprefix("/bucket/"), len(it)) for path, it in self.objects.items())
+        listed = (f"<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>2027-01-01T00:00:00Z</LastModified></Contents>"
+                  for key, size in sizes if key > query.get("start-after", [""])[0])
+        self.answer(200, f"<ListBucketResult>{''.join(listed)}</ListBucketResult>".encode())
+
+
+def slow_target():
+    """Clients overwrite little data faster than the target takes it. They are delayed, and points go on."""
+    bucket = http.server.ThreadingHTTPServer(("127.0.0.1", 0), SlowBucket)
+    threading.Thread(target=bucket.serve_forever, daemon=True).start()
+
+    class Backed(Cluster):
+        def start(self, node, flags=""):
+            self.environment = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"}
+            super().start(node, flags)
+
+    cluster = Backed("slow", 1, f"--backup-to s3://bucket/kv?endpoint=http://127.0.0.1:{bucket.server_port}")
+    cluster.wait_for_point()
+    [node] = cluster.nodes
+    load = launcher.spawn([BINARY, *f"bench --endpoints {node.address('Redis')} --duration 10m --value-size 4000 --keys 5000".split()], "load.log")
+    metrics = lambda: node.http("status", "GET /metrics?format=prometheus")[1].decode()  # noqa: E731
+    until("writes are delayed", lambda: re.search(r'debt_delay_seconds{kind="backup".*} 0\.\d*[1-9]', metrics()))
+    began = time.time()
+    until("a later point is stored", lambda: cluster.backup()["newest_ms"] > 1000 * (began + 10))
+    assert load.poll() is None
+    load.kill()
     yield cluster
 
 

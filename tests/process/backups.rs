@@ -33,7 +33,9 @@ fn a_flush_without_a_target_is_undone() {
 #[test]
 #[ignore = "long tier"]
 fn points_are_taken_of_starved_and_of_distant_nodes() {
-    check("../backup/bad_days.py starved distant killed_after_damage");
+    for parts in ["starved", "distant", "slow_target killed_after_damage"] {
+        check(&format!("../backup/bad_days.py {parts}"));
+    }
 }
 
 #[test]

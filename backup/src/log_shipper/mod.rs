@@ -163,6 +163,8 @@ pub struct LogShipper {
     points: PointTaker,
     /// The last step has ended well. Otherwise the next one reads no page, so that the points of flushes since then stay usable.
     is_in_step: bool,
+    /// For how long the last step has read entries, up to the time between two objects.
+    entries_us: u64,
     /// Tries in a row that gave no consistent point.
     failures: u32,
     metrics: LogShipperMetrics,
@@ -244,6 +246,7 @@ impl LogShipper {
             due: ShipperSchedule::default(),
             points: PointTaker::default(),
             is_in_step: false,
+            entries_us: 0,
             failures: 0,
             metrics: LogShipperMetrics::default(),
             trusts_followers: true,
@@ -372,7 +375,9 @@ impl LogShipper {
         if self.settings.resumes {
             self.pass_flush_points(&point).await?;
         }
+        let began_us = self.world.now_us();
         self.read_entries(point).await?;
+        self.entries_us = (self.world.now_us() - began_us).min(self.settings.store_every_us);
         if bugs::active(Bug::PageAfterPoint) {
             self.read_pages(true).await?;
         }
@@ -396,6 +401,9 @@ impl LogShipper {
     async fn read_pages(&mut self, gaps_only: bool) -> Result<()> {
         // Ranges by their places in the consistent point: those that no replica has served, and the first that may lack pages.
         let (mut failed, mut first) = (BTreeSet::new(), 0);
+        // There is no restore point while a gap is left, so its pages get as much time as the entries, even in a late step.
+        let share_us = self.entries_us * u64::from(gaps_only && self.metrics.points > 0);
+        let until_us = self.due.point_us.max(self.world.now_us() + share_us);
         loop {
             let wanted = if gaps_only { &self.gaps } else { &self.unread };
             let ranges = self.last_point.ranges.iter().enumerate().skip(first);
@@ -445,7 +453,7 @@ impl LogShipper {
                 self.sink.page(read, page.writes, of_full_backup)?;
             }
             self.store_if_full().await?;
-            if self.world.now_us() >= self.due.point_us {
+            if self.world.now_us() >= until_us {
                 return Ok(());
             }
         }

@@ -1,15 +1,15 @@
 //! Keeps the `RENAME` of a large value from counting twice for `maxmemory`.
 //!
-//! Such a rename copies the value's elements, and garbage collection removes the old ones later. Meanwhile the copy is left out of the count.
+//! Such a rename copies the value's elements, and garbage collection removes the old ones later. Meanwhile the copy is not counted.
 //!
-//! Invariant: only the largest copy is left out, and the count never falls below its value before the first of these renames. So renames don't make room in a full database.
+//! Invariant: only the largest copy is exempt, and the count never falls below its value before the first of these renames. So renames don't make room in a full database.
 
 use std::collections::BTreeMap;
 
 /// Smaller values are not worth it.
 const BYTES_MIN: u64 = 64 << 10;
 
-/// A copy is left out for at most this time, and one more millisecond for each so many bytes.
+/// A copy is exempt for at most this time, and one more millisecond for each so many bytes.
 const TIME_MS: u64 = 5_000;
 const BYTES_PER_MS: u64 = 4_000;
 
@@ -72,7 +72,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn a_copy_is_left_out_until_the_old_value_is_gone_and_makes_no_room() {
+    fn a_copy_is_exempt_until_the_old_value_is_gone_and_makes_no_room() {
         let mut renames = RecentRenames::default();
         for _ in 0..2 {
             renames.note((1, 10 * MIB), 8 * MIB, 0);

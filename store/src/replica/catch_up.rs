@@ -203,7 +203,7 @@ impl Replica {
     }
 
     /// Begins to read truncated entries from `index` on. An error says why the range's records must be copied instead.
-    pub(crate) fn start_reading(
+    fn start_reading(
         &self,
         engine: &dyn StateEngine,
         log: &mut dyn RaftLog,

@@ -101,7 +101,9 @@ impl Worker {
         let (first, mut log) = (after.index + 1, self.log.lock());
         let bytes = log.bytes_from(replica.range, first).min(READ_BYTES);
         *bytes_left = bytes_left.saturating_sub(bytes);
-        let work = replica.start_reading(&*self.engine, &mut **log, first)?;
+        // Even if the range is smaller than these entries: the backup would need the entries of the time in which it read the range.
+        let work = log.read_later(replica.range, first, READ_BYTES);
+        let work = work.map_err(|error| error.to_string())?;
         let terms = storage.backlog.terms();
         Ok(Box::new(move || {
             let mut entries = work().map_err(|error| error.to_string())?;

@@ -366,7 +366,7 @@ pub struct ExportSelection<'a> {
     pub view: &'a dyn View,
     /// Who must be able to read the file.
     pub dialect: RdbDialect,
-    /// Idempotent ids of streams that have expired at this time are left out, ms since the Unix epoch. As in Redis, an expired key is written
+    /// Idempotent ids of streams that have expired at this time are omitted, ms since the Unix epoch. As in Redis, an expired key is written
     /// with its time, and the server that loads the file drops it.
     pub now_ms: u64,
     /// Hears the number of keys so far, and the slot that is reached in the present database.

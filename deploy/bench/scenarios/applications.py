@@ -161,7 +161,7 @@ def large(results, flags):
         for members in 10, count:
             for connection in connections.values():
                 connection.ask("JSON.SET", "document", "$", json.dumps({f"member{n}": n for n in range(members)}))
-            row(f"20 × `JSON.GET` of one of {members:,} members", *[("JSON.GET", "document", "$.member7")] * 20)
+            row(f"20 × `JSON.GET` of the middle one of {members:,} members", *[("JSON.GET", "document", f"$.member{members // 2}")] * 20)
 
 
 def beside(results, flags):

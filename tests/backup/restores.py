@@ -116,7 +116,8 @@ def interrupted_beside_clients(cluster):
             assert f"object {damaged.name}" in cluster.ask(f"restore --from single --database 2 --as {number} --force", 1)
             refused("Loading", cluster.redis(1, db=number).get, 0)
         refused("Loading", cluster.redis().flushall)
-        assert [it["into"] for it in cluster.ask("ctl status")["restores"]] == ["database 4", "database 5"]
+        # These errors fail `client-errors` for a moment.
+        assert [it["into"] for it in until("no check is critical", lambda: cluster.ask("ctl status"))["restores"]] == ["database 4", "database 5"]
         damaged.write_bytes(whole)
         half_loaded_points_are_named(cluster)
         assert "`rangekv restore --abort --database 5`" in cluster.ask("ctl jobs cancel restore-database-5", 1)

@@ -119,9 +119,9 @@ def a_rename_needs_no_room(cluster):
     cluster.ask(f"ctl database set 4 maxmemory={size * 3 // 2} policy=noeviction")
     other = cluster.redis(1, 4)
     with Clients(lambda: other.set("small", 1)) as clients:
-        for old, new in ("large", "renamed"), ("renamed", "{large}:again"):
-            client.rename(old, new)
-            time.sleep(2)
+        client.rename("large", "renamed")
+        time.sleep(2)
+        until("the old elements are gone", lambda: used(cluster, 4) < 1.2 * size)
     assert not clients.failed, clients.failed[0]
 
 

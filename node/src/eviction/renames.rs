@@ -13,6 +13,10 @@ const BYTES_MIN: u64 = 64 << 10;
 const TIME_MS: u64 = 5_000;
 const BYTES_PER_MS: u64 = 4_000;
 
+/// The old value is taken to be gone if the database has had no garbage for one part in so many of that time. One moment says too
+/// little: a half-applied copy looks like garbage that comes and goes, and a range deletion is counted late.
+const QUIET_DIVISOR: u64 = 4;
+
 /// The renames in one range whose old values may still be there, by database.
 #[derive(Default)]
 pub(super) struct RecentRenames(BTreeMap<u8, DatabaseRenames>);
@@ -22,8 +26,8 @@ struct DatabaseRenames {
     copied_bytes: u64,
     bytes_before: u64,
     began_ms: u64,
-    /// Garbage has been seen since the last rename.
-    has_had_garbage: bool,
+    /// When garbage was last seen, if it was since the last rename.
+    garbage_seen_ms: Option<u64>,
 }
 
 impl RecentRenames {
@@ -34,9 +38,9 @@ impl RecentRenames {
                 copied_bytes,
                 bytes_before: bytes,
                 began_ms: now_ms,
-                has_had_garbage: false,
+                garbage_seen_ms: None,
             });
-            renames.has_had_garbage = false;
+            renames.garbage_seen_ms = None;
             renames.copied_bytes = renames.copied_bytes.max(copied_bytes);
         }
     }
@@ -53,10 +57,12 @@ impl RecentRenames {
     /// Forgets the renames of databases whose garbage has come and gone, or takes too long.
     pub fn expire(&mut self, now_ms: u64, has_garbage: impl Fn(u8) -> bool) {
         self.0.retain(|db, it| {
-            let has_garbage = has_garbage(*db);
-            it.has_had_garbage |= has_garbage;
-            (has_garbage || !it.has_had_garbage)
-                && now_ms < it.began_ms + TIME_MS + it.copied_bytes / BYTES_PER_MS
+            if has_garbage(*db) {
+                it.garbage_seen_ms = Some(now_ms);
+            }
+            let time_ms = TIME_MS + it.copied_bytes / BYTES_PER_MS;
+            let is_recent = |seen_ms| now_ms < seen_ms + time_ms / QUIET_DIVISOR;
+            it.garbage_seen_ms.is_none_or(is_recent) && now_ms < it.began_ms + time_ms
         });
     }
 
@@ -80,9 +86,10 @@ mod tests {
         let counted = [9, 10, 18, 20].map(|it| renames.without_copies(1, it * MIB) / MIB);
         assert_eq!(counted, [9, 10, 10, 12]);
         assert_eq!(renames.without_copies(2, 18 * MIB), 18 * MIB);
-        for has_garbage in [false, true, true, false] {
+        // The first garbage is the half-applied copy.
+        for (step, has_garbage) in (0..).zip([false, true, false, true, false, false]) {
             assert!(!renames.is_empty());
-            renames.expire(1_000, |_| has_garbage);
+            renames.expire(step * 1_000, |_| has_garbage);
         }
         assert!(renames.is_empty());
         renames.note((1, 0), MIB, 0);

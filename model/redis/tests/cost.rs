@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, Visitor};
 use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::{self, Database};
+use rangekv_model_redis::table::spec::{self, CommandScope};
 use rangekv_model_redis::RedisModel;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ struct Counting {
     records: BTreeMap<Bytes, Bytes>,
     removed: BTreeSet<Bytes>,
     cost: Cell<Cost>,
+    read_bytes: Cell<usize>,
 }
 
 impl Counting {
@@ -50,7 +52,9 @@ impl Counting {
 impl View for Counting {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.count(|cost| cost.gets += 1);
-        View::get(&self.records, key)
+        let record = View::get(&self.records, key)?;
+        self.read_bytes.set(self.read_bytes.get() + record.len());
+        Some(record)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
@@ -91,6 +95,7 @@ struct Keyspace {
     seed: u64,
     /// Bytes of keys and values that the last command wrote.
     written_bytes: usize,
+    is_frozen: bool,
 }
 
 impl Keyspace {
@@ -104,14 +109,14 @@ impl Keyspace {
             latest_ms: 1_000_000,
             seed: self.seed,
             start: &keys::slot_start(0),
-            end: &keys::slot_start(keys::SLOTS),
+            end: &keys::all_databases().end,
             cluster: rangekv_proto::ClusterVersion::CURRENT,
             cache: None,
         };
         let command = encode_command(RespVersion::Resp2, Database::new(0), args);
         let mut txn = Txn::new(&self.view);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);
-        assert_ne!(reply[0], b'-', "{reply:?}");
+        assert_ne!(reply[0], b'-', "{:?}: {reply:?}", args[0]);
         let writes = txn.into_writes();
         let mut cost = self.view.cost.get();
         cost.written = writes.len() as u64;
@@ -119,7 +124,7 @@ impl Keyspace {
             key.len() + record.as_ref().map_or(0, Bytes::len)
         };
         self.written_bytes = writes.iter().map(bytes).sum();
-        for (key, record) in writes {
+        for (key, record) in writes.into_iter().filter(|_| !self.is_frozen) {
             match record {
                 Some(record) => {
                     self.view.removed.remove(&key);
@@ -137,6 +142,14 @@ impl Keyspace {
     fn cost(&mut self, line: &str) -> Cost {
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
         self.run(&args).1
+    }
+
+    /// The records that a command reads and writes. A large one counts once for each 8 KiB.
+    fn work(&mut self, line: &str) -> u64 {
+        self.view.read_bytes.set(0);
+        let cost = self.cost(line);
+        let bytes = self.view.read_bytes.get() + self.written_bytes;
+        cost.gets + cost.scans + cost.scanned + cost.written + (bytes >> 13) as u64
     }
 
     /// Adds `size` elements, many with each command.
@@ -261,45 +274,84 @@ fn collections_do_not_age() {
     }
 }
 
-#[test]
-fn many_elements_cost_what_a_thousand_do() {
-    let size = from_environment("RANGEKV_ELEMENTS");
-    let (mut small, mut large) = (filled(1000), filled(size));
-    for line in [
-        "SADD set new",
-        "SREM set member:5",
-        "SISMEMBER set member:7",
-        "SCARD set",
-        "SMOVE set other member:8",
-        "HSET hash new value",
-        "HSET hash field:3 changed",
-        "HGET hash field:3",
-        "HDEL hash field:4",
-        "HINCRBY hash counter 1",
-        "LPUSH list new",
-        "RPUSH list new",
-        "LPOP list",
-        "RPOP list",
-        "LINDEX list 5",
-        "LINDEX list -2",
-        "LSET list 5 changed",
-        "LRANGE list 0 4",
-        "LRANGE list -5 -1",
-        "LTRIM list 1 -2",
-        "LLEN list",
-        "LMOVE list list LEFT RIGHT",
-        "ZSCORE sorted member:3",
-        "ZCARD sorted",
-        "EXPIRE set 100",
-        "TYPE set",
-        "OBJECT ENCODING sorted",
-        "DEL set",
-    ] {
-        assert_eq!(large.cost(line), small.cost(line), "{line}");
+/// The values that complexity.txt describes. No command changes them.
+fn with_all_types(size: usize) -> Keyspace {
+    let mut keyspace = filled(size);
+    keyspace.fill("ZADD words", size, |n| {
+        vec!["0".into(), format!("word:{n}")]
+    });
+    keyspace.fill("PFADD visitors", size.max(10_000), |n| vec![n.to_string()]);
+    keyspace.fill("GEOADD places", size, |n| {
+        let [x, y] = [n % 100, n / 100].map(|it| (it as f64 / 20.0).to_string());
+        vec![x, y, format!("m{n}")]
+    });
+    for n in 1..=size {
+        keyspace.cost(&format!("XADD stream {n} field value"));
+        keyspace.cost(&format!("FT.SUGADD terms term:{n} 1"));
     }
+    let numbers = Vec::from_iter(0..size);
+    let object = BTreeMap::from_iter(numbers.iter().map(|it| (it, it)));
+    let document =
+        serde_json::json!({"object": object, "array": numbers, "flag": true, "text": ""});
+    for line in [
+        format!("JSON.SET document $ {document}"),
+        format!("SET string {}", "x".repeat(100 * size)),
+        "SETBIT bits 9000 1".into(),
+        format!("SETRANGE bits 0 {}", "x".repeat(10 * size)),
+        "SET number 7".into(),
+        "SADD few member:1 new".into(),
+        "XGROUP CREATE stream g 0".into(),
+        format!("XREADGROUP GROUP g c COUNT {} STREAMS stream >", size / 2),
+    ] {
+        keyspace.cost(&line);
+    }
+    keyspace.is_frozen = true;
+    keyspace
+}
+
+#[test]
+fn each_command_grows_as_in_redis() {
+    let size = from_environment("RANGEKV_ELEMENTS");
+    let mut keyspaces = [1000, size].map(with_all_types);
+    let of_data = spec::all()
+        .iter()
+        .filter(|it| it.scope == CommandScope::Data);
+    let mut untested = BTreeSet::from_iter(of_data.map(|it| it.name.to_uppercase()));
+    let (mut section, mut wrong) = ("", Vec::new());
+    let rows = include_str!("complexity.txt").lines();
+    let rows = rows.filter(|it| !it.is_empty() && !it.starts_with('#'));
+    for line in rows.flat_map(|it| it.split("; ")) {
+        untested.remove(line.split(' ').next().unwrap());
+        if line.starts_with('[') {
+            section = line;
+        } else if section != "[whatever their arguments ask for]" {
+            let [small, large] = keyspaces.each_mut().map(|it| it.work(line));
+            let linear_max = 2 * small * size as u64 / 1000;
+            let allowed = match section {
+                "[constant]" => 0..=small + 4,
+                // A level of a sorted set's skip list has about 32 records, and their number is random.
+                "[logarithmic]" => 0..=2 * small + 300,
+                "[linear]" => 0..=linear_max,
+                "[linear, unlike in Redis]" => 10 * small..=linear_max,
+                _ => panic!("there is no section {section}"),
+            };
+            if !allowed.contains(&large) {
+                wrong.push(format!("{section} {line}: {small}, then {large}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(untested.is_empty(), "complexity.txt lacks {untested:?}");
+}
+
+#[test]
+fn large_collections_write_little() {
+    let size = from_environment("RANGEKV_ELEMENTS");
+    let mut large = filled(size);
     // Metadata that stays the same is not written.
     for (line, written) in [
         ("HSET hash field:9 other", 1),
+        ("HSET hash counter 1", 2),
         ("HINCRBY hash counter 1", 1),
         ("LSET list 7 other", 1),
         ("SADD another x", 1),
@@ -439,6 +491,8 @@ fn a_large_string_costs_what_is_touched() {
             "a SET of a short value is blind"
         );
         assert!(keyspace.written_bytes < length + length / 50);
+        // This cuts a short string into chunks.
+        keyspace.cost(&format!("SETBIT {key} 0 1"));
         for (line, records_max) in [
             (format!("SETRANGE {key} {} changed", length / 2), 1),
             (format!("SETBIT {key} {} 1", length * 4), 1),
@@ -464,6 +518,8 @@ fn a_large_string_costs_what_is_touched() {
             );
         }
     }
+    keyspace.cost("SETBIT short 7 1");
+    assert!(keyspace.written_bytes < 1_100, "a bitmap has small chunks");
     for line in [
         "SETBIT sparse 4294967295 1",
         "SETRANGE sparse 100000000 x",

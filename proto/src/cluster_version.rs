@@ -26,7 +26,10 @@ impl ClusterVersion {
     /// The oldest version that this program supports: that of the previous release. Older data directories, nodes and clusters are refused.
     pub const OLDEST: ClusterVersion = ClusterVersion(13);
     /// The newest version that this program supports.
-    pub const CURRENT: ClusterVersion = ClusterVersion(13);
+    pub const CURRENT: ClusterVersion = ClusterVersion(14);
+
+    /// Bitmaps are stored in chunks of 1 KiB.
+    pub const SMALL_BITMAP_CHUNKS: ClusterVersion = ClusterVersion(14);
 
     /// The oldest version whose restore points this program reads. It need not rise with [`OLDEST`](Self::OLDEST).
     pub const OLDEST_RESTORED: ClusterVersion = ClusterVersion(13);

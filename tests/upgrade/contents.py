@@ -179,7 +179,12 @@ def fill_modules(node):
         until("the index is built", lambda: commands(node, db)("FT.SEARCH", "numbers", "@f1:[1 1]", "NOCONTENT")[0] == 2)
 
 
-FILLS = {13: fill_13}
+def fill_14(node):
+    for bit in 5, 9_000, 300_000:
+        commands(node)("SETBIT", "string:bitmap", bit, 1)
+
+
+FILLS = {13: fill_13, 14: fill_14}
 
 
 def read(node):

@@ -175,7 +175,7 @@ pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     if (offset..end).contains(&upload.length) {
         let fresh = &bytes[(upload.length - offset) as usize..];
         let UploadReference { version, length } = upload;
-        strings::add_chunks(call, &key, LargeStringMeta { version, length }, fresh)?;
+        strings::add_chunks(call, &key, LargeStringMeta::new(version, length), fresh)?;
         upload.length = end;
         let now_ms = call.context.now_ms;
         let mark = [end.to_be_bytes(), now_ms.to_be_bytes()].concat();
@@ -222,7 +222,7 @@ impl CommandCall<'_, '_> {
             return Err(GIVEN_UP);
         }
         self.txn.delete(mark_key(&key, version));
-        let meta = LargeStringMeta { version, length };
+        let meta = LargeStringMeta::new(version, length);
         strings::put_chunks(self, key, expires_at_ms, meta)
     }
 }

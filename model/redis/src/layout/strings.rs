@@ -4,11 +4,13 @@
 //! the part. Its metadata record holds version and length:
 //!
 //! ```text
-//! version, 8 bytes big-endian | length, 8 bytes big-endian      payload of the key's metadata record
-//! version, 8 bytes | 50 | number, 4 bytes big-endian            sub-key of a chunk
+//! version, 8 bytes big-endian | length, 8 bytes big-endian [| 0A]    payload of the key's metadata record
+//! version, 8 bytes | 50 | number, 4 bytes big-endian                 sub-key of a chunk
 //! ```
 //!
-//! Chunk `n` holds the bytes from `n` × [`CHUNK_BYTES`] on. Bytes of a missing chunk, or beyond the end of
+//! The byte `0A` marks chunks of [`BITMAP_CHUNK_BYTES`]. A string has them if a command on bits has cut it, since each such command logs a chunk.
+//!
+//! Chunk `n` holds the bytes from `n` chunks' length on. Bytes of a missing chunk, or beyond the end of
 //! a short one, are zeros: parts that were never written take no space.
 //!
 //! A string that is written as a whole is cut into chunks if it is longer than [`WHOLE_BYTES_MAX`]. An
@@ -32,11 +34,16 @@ use crate::WRITTEN_BYTES_MAX;
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View, BYTES_PER_STEP};
 use rangekv_model::memory::make;
+use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// Length of a chunk; part of the format.
 pub const CHUNK_BYTES: usize = 8 << 10;
+
+/// Length of a bitmap's chunk; part of the format. It divides [`CHUNK_BYTES`].
+pub const BITMAP_CHUNK_BYTES: usize = 1 << BITMAP_MARK;
+const BITMAP_MARK: u8 = 10;
 
 /// The longest string that is written as one record when it is written as a whole.
 pub const WHOLE_BYTES_MAX: usize = 64 << 10;
@@ -56,9 +63,20 @@ pub(crate) struct LargeStringMeta {
     pub version: u64,
     /// Length of the string in bytes.
     pub length: u64,
+    /// [`CHUNK_BYTES`] or [`BITMAP_CHUNK_BYTES`].
+    pub chunk_bytes: usize,
 }
 
 impl LargeStringMeta {
+    /// A string with chunks of [`CHUNK_BYTES`].
+    pub fn new(version: u64, length: u64) -> LargeStringMeta {
+        LargeStringMeta {
+            version,
+            length,
+            chunk_bytes: CHUNK_BYTES,
+        }
+    }
+
     /// `None` if the value is not a string in chunks.
     pub fn parse<B: AsRef<[u8]>>(value: &ValueRecord<B>) -> Option<LargeStringMeta> {
         if value.kind != ValueKind::LargeString {
@@ -66,15 +84,21 @@ impl LargeStringMeta {
         }
         let (version, rest) = value.payload().split_first_chunk::<8>()?;
         let (length, rest) = rest.split_first_chunk::<8>()?;
-        rest.is_empty().then_some(LargeStringMeta {
+        Some(LargeStringMeta {
             version: u64::from_be_bytes(*version),
             length: u64::from_be_bytes(*length),
+            chunk_bytes: match rest {
+                [] => CHUNK_BYTES,
+                [BITMAP_MARK] => BITMAP_CHUNK_BYTES,
+                _ => return None,
+            },
         })
     }
 
     fn record(&self, expires_at_ms: Option<u64>) -> Bytes {
         let (version, length) = (self.version.to_be_bytes(), self.length.to_be_bytes());
-        let parts = [&version[..], &length];
+        let mark = &[BITMAP_MARK][..usize::from(self.chunk_bytes != CHUNK_BYTES)];
+        let parts = [&version[..], &length, mark];
         value::record(ValueKind::LargeString, 0, expires_at_ms, &parts)
     }
 
@@ -87,16 +111,21 @@ impl LargeStringMeta {
         chunk.extend_from_slice(&number.to_be_bytes());
         chunk
     }
+
+    /// The numbers of all chunks that may exist.
+    fn numbers(&self) -> std::ops::Range<u32> {
+        0..self.length.div_ceil(self.chunk_bytes as u64) as u32
+    }
 }
 
 /// The chunk in which a byte lies.
-fn number_of(offset: u64) -> u32 {
-    (offset / CHUNK_BYTES as u64) as u32
+fn number_of(offset: u64, chunk_bytes: usize) -> u32 {
+    (offset / chunk_bytes as u64) as u32
 }
 
 /// Where a chunk begins.
-fn start_of(number: u32) -> u64 {
-    u64::from(number) * CHUNK_BYTES as u64
+fn start_of(number: u32, chunk_bytes: usize) -> u64 {
+    u64::from(number) * chunk_bytes as u64
 }
 
 /// The length of a chunk without the zeros at its end.
@@ -191,7 +220,7 @@ impl<'k> StoredString<'k> {
             txn.spend((length.saturating_sub(out.len()) / BYTES_PER_STEP) as u64);
             out.resize(length, 0);
         };
-        self.visit(txn, from, to, &mut |at, bytes| {
+        self.visit_stored(txn, from, to, &mut |at, bytes| {
             fill(out, at);
             out.extend_from_slice(bytes);
             ControlFlow::Continue(())
@@ -199,14 +228,43 @@ impl<'k> StoredString<'k> {
         fill(out, to);
     }
 
-    /// Visits the stored bytes of `[from, to)` in order, chunk by chunk. All bytes between the visited ones are zeros.
+    fn chunk_bytes(&self) -> usize {
+        self.large.map_or(CHUNK_BYTES, |it| it.chunk_bytes)
+    }
+
+    /// Visits the bytes of `[from, to)` in order, in parts that begin at `from` or at a multiple of [`CHUNK_BYTES`], and reach at most to
+    /// the next one. All bytes between the visited ones are zeros.
     pub fn visit(&self, view: &dyn View, from: u64, to: u64, each: ChunkVisitor<'_>) {
+        if self.chunk_bytes() == CHUNK_BYTES {
+            return self.visit_stored(view, from, to, each);
+        }
+        let (mut part_start, mut part) = (from, Vec::new());
+        self.visit_stored(view, from, to, &mut |at, bytes| {
+            let start = from.max(at - at % CHUNK_BYTES as u64);
+            if start != part_start && !part.is_empty() {
+                let flow = each(part_start, &part);
+                part.clear();
+                flow?;
+            }
+            part_start = start;
+            part.resize((at - start) as usize, 0);
+            part.extend_from_slice(bytes);
+            ControlFlow::Continue(())
+        });
+        if !part.is_empty() {
+            let _ = each(part_start, &part);
+        }
+    }
+
+    /// As [`visit`](Self::visit), chunk by chunk.
+    fn visit_stored(&self, view: &dyn View, from: u64, to: u64, each: ChunkVisitor<'_>) {
+        let chunk_bytes = self.chunk_bytes();
         let to = to.min(self.len());
         if from >= to {
             return;
         }
         let mut clipped = |number, chunk: &[u8]| {
-            let start = start_of(number);
+            let start = start_of(number, chunk_bytes);
             let first = from.saturating_sub(start) as usize;
             let end = ((to - start) as usize).min(chunk.len());
             if first < end {
@@ -215,7 +273,7 @@ impl<'k> StoredString<'k> {
                 ControlFlow::Continue(())
             }
         };
-        let (first, last) = (number_of(from), number_of(to - 1));
+        let [first, last] = [from, to - 1].map(|it| number_of(it, chunk_bytes));
         let Some(large) = self.large else {
             let chunks = self.value.payload().chunks(CHUNK_BYTES).zip(0..);
             let count = (last - first) as usize + 1;
@@ -248,8 +306,8 @@ impl<'k> StoredString<'k> {
             ..from
         };
         let (mut chunks, mut bytes) = (Vec::new(), 0);
-        self.visit(&*call.txn, 0, from.length, &mut |at, chunk| {
-            let key = copy.chunk_key(&to, number_of(at));
+        self.visit_stored(&*call.txn, 0, from.length, &mut |at, chunk| {
+            let key = copy.chunk_key(&to, number_of(at, copy.chunk_bytes));
             bytes += key.len() + chunk.len();
             chunks.push((key, Bytes::copy_from_slice(chunk)));
             continue_if(bytes <= WRITTEN_BYTES_MAX)
@@ -288,6 +346,7 @@ pub(crate) struct StringEdit {
     source: StringSource,
     expires_at_ms: Option<u64>,
     length: u64,
+    chunk_bytes: usize,
     chunks: BTreeMap<u32, StringChunk>,
 }
 
@@ -299,11 +358,13 @@ impl StringEdit {
             source: StringSource::Whole(Bytes::new()),
             expires_at_ms: None,
             length,
+            chunk_bytes: CHUNK_BYTES,
             chunks: BTreeMap::new(),
         };
         if let Some(found) = found {
             edit.length = length.max(found.len());
             edit.expires_at_ms = found.expires_at_ms();
+            edit.chunk_bytes = found.chunk_bytes();
             edit.source = match found.large {
                 Some(large) => StringSource::Chunks(large),
                 None => StringSource::Whole(found.value.into_payload()),
@@ -312,16 +373,27 @@ impl StringEdit {
         edit
     }
 
+    /// Gives the string a bitmap's chunks, unless it has chunks already or the cluster does not allow it. It must not be edited yet.
+    pub fn of_bits(mut self, cluster: ClusterVersion) -> Self {
+        // Each chunk repeats the key.
+        let may_change = matches!(self.source, StringSource::Whole(_))
+            && self.key.len() <= BITMAP_CHUNK_BYTES / 4;
+        if may_change && cluster >= ClusterVersion::SMALL_BITMAP_CHUNKS {
+            self.chunk_bytes = BITMAP_CHUNK_BYTES;
+        }
+        self
+    }
+
     /// Length in bytes.
     pub fn len(&self) -> u64 {
         self.length
     }
 
     fn chunk(&mut self, view: &dyn View, number: u32) -> &mut StringChunk {
-        let (key, source) = (&self.key, &self.source);
+        let (key, source, chunk_bytes) = (&self.key, &self.source, self.chunk_bytes);
         self.chunks.entry(number).or_insert_with(|| {
             let bytes = match source {
-                StringSource::Whole(bytes) => chunk_of(bytes, number).to_vec(),
+                StringSource::Whole(bytes) => chunk_of(bytes, number, chunk_bytes).to_vec(),
                 StringSource::Chunks(large) => {
                     let chunk = view.get(&large.chunk_key(key, number));
                     chunk.map_or(Vec::new(), Vec::from)
@@ -334,40 +406,51 @@ impl StringEdit {
 
     /// Reads the bytes from `offset` on into `out`. Bytes beyond the end are zeros.
     pub fn read(&mut self, view: &dyn View, offset: u64, out: &mut [u8]) {
-        each_part(offset, out.len(), |number, first, part| {
-            let kept = &self.chunk(view, number).bytes;
-            let kept = kept.get(first..).unwrap_or_default();
-            let out = &mut out[part];
-            let length = kept.len().min(out.len());
-            out[..length].copy_from_slice(&kept[..length]);
-            out[length..].fill(0);
-        });
+        each_part(
+            offset,
+            out.len(),
+            self.chunk_bytes,
+            |number, first, part| {
+                let kept = &self.chunk(view, number).bytes;
+                let kept = kept.get(first..).unwrap_or_default();
+                let out = &mut out[part];
+                let length = kept.len().min(out.len());
+                out[..length].copy_from_slice(&kept[..length]);
+                out[length..].fill(0);
+            },
+        );
     }
 
     /// Replaces the bytes from `offset` on, which must all lie within the string's length.
     pub fn write(&mut self, view: &dyn View, offset: u64, bytes: &[u8]) {
         let length = self.length;
         debug_assert!(offset + bytes.len() as u64 <= length, "beyond {length}");
-        each_part(offset, bytes.len(), |number, first, part| {
-            let chunk = match part.len() {
-                CHUNK_BYTES => self.chunks.entry(number).or_default(),
-                _ => self.chunk(view, number),
-            };
-            let end = first + part.len();
-            if chunk.bytes.len() < end {
-                make(end - chunk.bytes.len());
-                chunk.bytes.resize(end, 0);
-            }
-            chunk.bytes[first..end].copy_from_slice(&bytes[part]);
-            chunk.changed = true;
-        });
+        each_part(
+            offset,
+            bytes.len(),
+            self.chunk_bytes,
+            |number, first, part| {
+                let chunk = if part.len() == self.chunk_bytes {
+                    self.chunks.entry(number).or_default()
+                } else {
+                    self.chunk(view, number)
+                };
+                let end = first + part.len();
+                if chunk.bytes.len() < end {
+                    make(end - chunk.bytes.len());
+                    chunk.bytes.resize(end, 0);
+                }
+                chunk.bytes[first..end].copy_from_slice(&bytes[part]);
+                chunk.changed = true;
+            },
+        );
     }
 
     /// Writes the changes. For `OBJECT ENCODING`, the string counts as edited.
     pub fn save(mut self, call: &mut CommandCall) -> CommandResult<()> {
         self.chunks.retain(|_, chunk| chunk.changed);
         let before = match &self.source {
-            StringSource::Whole(bytes) if !self.is_cut(bytes, CHUNK_BYTES) => {
+            StringSource::Whole(bytes) if !self.is_cut(bytes, self.chunk_bytes) => {
                 let record = self.whole(bytes);
                 call.put(self.key, record);
                 return Ok(());
@@ -389,7 +472,7 @@ impl StringEdit {
     /// The most chunks that saving the string writes.
     fn written_chunks(&self) -> usize {
         let cut = match &self.source {
-            StringSource::Whole(bytes) => bytes.len().div_ceil(CHUNK_BYTES),
+            StringSource::Whole(bytes) => bytes.len().div_ceil(self.chunk_bytes),
             StringSource::Chunks(_) => 0,
         };
         cut + self.chunks.len()
@@ -398,12 +481,13 @@ impl StringEdit {
     /// The record of the whole string.
     fn whole(&self, bytes: &Bytes) -> Bytes {
         let mut parts: Vec<&[u8]> = Vec::with_capacity(2);
-        for number in 0..self.length.div_ceil(CHUNK_BYTES as u64) as u32 {
+        for number in 0..self.length.div_ceil(self.chunk_bytes as u64) as u32 {
             let chunk = match self.chunks.get(&number) {
                 Some(chunk) => &chunk.bytes[..],
-                None => chunk_of(bytes, number),
+                None => chunk_of(bytes, number, self.chunk_bytes),
             };
-            let length = (self.length - start_of(number)).min(CHUNK_BYTES as u64) as usize;
+            let rest = self.length - start_of(number, self.chunk_bytes);
+            let length = rest.min(self.chunk_bytes as u64) as usize;
             parts.extend([chunk, &ZEROS[..length - chunk.len()]]);
         }
         value::string(RAW, self.expires_at_ms, &parts)
@@ -424,8 +508,8 @@ impl StringEdit {
             "{before:?} → {large:?}"
         );
         if let (StringSource::Whole(bytes), None) = (&self.source, before) {
-            for (start, number) in (0..bytes.len()).step_by(CHUNK_BYTES).zip(0..) {
-                let length = trimmed(chunk_of(bytes, number));
+            for (start, number) in (0..bytes.len()).step_by(self.chunk_bytes).zip(0..) {
+                let length = trimmed(chunk_of(bytes, number, self.chunk_bytes));
                 if length > 0 && !self.chunks.contains_key(&number) {
                     let chunk = bytes.slice(start..start + length);
                     call.txn.put(large.chunk_key(&self.key, number), chunk);
@@ -451,7 +535,9 @@ impl StringEdit {
         for (number, mut chunk) in self.chunks {
             let key = large.chunk_key(&self.key, number);
             chunk.bytes.truncate(trimmed(&chunk.bytes));
-            debug_assert!(start_of(number) + chunk.bytes.len() as u64 <= large.length);
+            debug_assert!(
+                start_of(number, large.chunk_bytes) + chunk.bytes.len() as u64 <= large.length
+            );
             if !chunk.bytes.is_empty() {
                 call.txn.put(key, chunk.bytes);
             } else if removes {
@@ -483,12 +569,15 @@ impl StringEdit {
             } else {
                 self.written_chunks()
             };
-            for number in (0..replaced.length.div_ceil(CHUNK_BYTES as u64) as u32).take(removed_max)
-            {
+            for number in replaced.numbers().take(removed_max) {
                 call.txn.delete(replaced.chunk_key(&self.key, number));
             }
         }
-        LargeStringMeta { version, length }
+        LargeStringMeta {
+            version,
+            length,
+            chunk_bytes: self.chunk_bytes,
+        }
     }
 }
 
@@ -525,27 +614,34 @@ pub(crate) fn put_chunks(
         large: Some(large),
     };
     let bytes = text.all(&*call.txn).into();
-    for number in 0..large.length.div_ceil(CHUNK_BYTES as u64) as u32 {
+    for number in large.numbers() {
         call.txn.delete(large.chunk_key(&key, number));
     }
     call.put_string(key, expires_at_ms, &bytes)
 }
 
 /// The bytes of chunk `number` in a string that is in one record.
-fn chunk_of(bytes: &[u8], number: u32) -> &[u8] {
-    let rest = bytes.get(start_of(number) as usize..).unwrap_or_default();
-    &rest[..rest.len().min(CHUNK_BYTES)]
+fn chunk_of(bytes: &[u8], number: u32, chunk_bytes: usize) -> &[u8] {
+    bytes
+        .chunks(chunk_bytes)
+        .nth(number as usize)
+        .unwrap_or_default()
 }
 
 /// Calls `each` for every chunk that the bytes of `[offset, offset + length)` touch, with the chunk's number,
 /// the offset in the chunk where they begin, and which of the bytes lie in it.
-fn each_part(offset: u64, length: usize, mut each: impl FnMut(u32, usize, std::ops::Range<usize>)) {
+fn each_part(
+    offset: u64,
+    length: usize,
+    chunk_bytes: usize,
+    mut each: impl FnMut(u32, usize, std::ops::Range<usize>),
+) {
     let mut done = 0;
     while done < length {
         let at = offset + done as u64;
-        let first = (at % CHUNK_BYTES as u64) as usize;
-        let end = length.min(done + CHUNK_BYTES - first);
-        each(number_of(at), first, done..end);
+        let first = (at % chunk_bytes as u64) as usize;
+        let end = length.min(done + chunk_bytes - first);
+        each(number_of(at, chunk_bytes), first, done..end);
         done = end;
     }
 }
@@ -622,12 +718,12 @@ mod tests {
             .map(|(key, chunk)| {
                 let number = u32::from_be_bytes(*key.last_chunk::<4>().unwrap());
                 assert_eq!(&key[..], large.chunk_key(&key[..start.len() - 8], number));
-                assert!(chunk.len() <= CHUNK);
+                assert!(chunk.len() <= large.chunk_bytes);
                 assert!(
                     chunk.last().is_some_and(|byte| *byte != 0),
                     "ends with a zero"
                 );
-                assert!(start_of(number) + chunk.len() as u64 <= large.length);
+                assert!(start_of(number, large.chunk_bytes) + chunk.len() as u64 <= large.length);
             })
             .count()
     }
@@ -767,9 +863,35 @@ mod tests {
         assert_eq!(bulk(&keyspace.run_args(&command(&[b"GET", b"k"]))), value);
         keyspace.run("SETBIT k 7 1");
         keyspace.run("SETBIT l 7 1");
-        assert_eq!(chunks(&keyspace, "k"), value.len().div_ceil(CHUNK));
+        assert_eq!(chunks(&keyspace, "k"), value.len() / BITMAP_CHUNK_BYTES);
         assert_eq!(chunks(&keyspace, "l"), 2);
         assert_eq!(bulk(&keyspace.run_args(&command(&[b"GET", b"k"]))), value);
+    }
+
+    /// Downloads and `BITOP` rely on the bounds of the parts.
+    #[test]
+    fn a_bitmap_is_visited_as_one_of_an_older_cluster() {
+        let parts = [ClusterVersion::OLDEST, ClusterVersion::CURRENT].map(|cluster| {
+            let mut keyspace = Keyspace::new();
+            keyspace.cluster = cluster;
+            for byte in [100_000, 3, 1023, 1024, 5000, 8191, 8192, 30_000] {
+                keyspace.run(&format!("SETBIT k {} 1", byte * 8));
+            }
+            let is_old = large(&keyspace, "k").unwrap().chunk_bytes == CHUNK;
+            assert_eq!(is_old, cluster == ClusterVersion::OLDEST);
+            let key = keys::record_key(Database::new(0), b"k");
+            let record = ValueRecord::parse(keyspace.records[&key].clone());
+            let (text, mut parts) = (StoredString::new(&key, record).unwrap(), Vec::new());
+            for (from, count) in [(0, 9), (4, 9), (2000, 1), (8192, 2)] {
+                let enough = parts.len() + count;
+                text.visit(&keyspace.records, from, u64::MAX, &mut |at, bytes| {
+                    parts.push((at, bytes.to_vec()));
+                    continue_if(parts.len() < enough)
+                });
+            }
+            parts
+        });
+        assert!(parts[0] == parts[1] && parts[0].len() == 11);
     }
 
     #[test]

@@ -21,6 +21,7 @@ pub(crate) struct Keyspace {
     pub start: Bytes,
     pub end: Bytes,
     pub db: u8,
+    pub cluster: ClusterVersion,
     /// `None` = that of a new cluster.
     pub layout: Option<keys::DatabaseLayout>,
     pub closed: keys::ClosedDatabases,
@@ -50,6 +51,7 @@ impl Keyspace {
     pub fn new() -> Self {
         Keyspace {
             now_ms: 1_000_000,
+            cluster: ClusterVersion::CURRENT,
             start: keys::slot_start(0),
             end: keys::all_databases().end,
             has_disk_space: true,
@@ -155,7 +157,7 @@ impl Keyspace {
             seed: self.seed,
             start: &self.start,
             end: &self.end,
-            cluster: ClusterVersion::CURRENT,
+            cluster: self.cluster,
             cache: None,
         }
     }

@@ -176,7 +176,8 @@ pub(crate) fn bitfield(call: &mut CommandCall, readonly: bool) -> CommandResult 
     let text = call.read_string(&key)?;
     let grows = last.is_some_and(|last| text.as_ref().is_none_or(|text| text.len() <= last >> 3));
     let mut is_changed = false;
-    let mut edit = StringEdit::new(&key, text, last.map_or(0, |last| (last >> 3) + 1));
+    let length = last.map_or(0, |last| (last >> 3) + 1);
+    let mut edit = StringEdit::new(&key, text, length).of_bits(call.context.cluster);
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(subcommands.len());
     for subcommand in subcommands {

@@ -38,7 +38,7 @@ pub(crate) fn setbit(call: &mut CommandCall) -> CommandResult {
     let text = call.read_string(&key)?;
     let at = offset >> 3;
     let grows = text.as_ref().is_none_or(|text| text.len() <= at);
-    let mut edit = StringEdit::new(&key, text, at + 1);
+    let mut edit = StringEdit::new(&key, text, at + 1).of_bits(call.context.cluster);
     let mut byte = [0];
     edit.read(&*call.txn, at, &mut byte);
     let shift = 7 - (offset & 7);

@@ -41,8 +41,6 @@ RELAY = os.environ.get("RANGEKV_RELAY") or f"{TARGET}/release/rangekv-relay"
 # The range of the placement driver. All other ranges hold data.
 PLACEMENT_RANGE = 1
 CGROUPS = pathlib.Path("/sys/fs/cgroup")
-# The period of a control group's processor quota, as in Docker and Kubernetes.
-QUOTA_PERIOD_MICROS = 100_000
 # Stores that together use fewer cores have no work.
 IDLE_CORES = 0.15
 
@@ -87,15 +85,18 @@ class Lab:
             flags = ["--redis-threads", max(len(os.sched_getaffinity(0)) // stores, 1), *flags]
         return Cluster(self, name, stores, flags, binary, limits)
 
-    def control_group(self, name, memory_bytes=None, cores=None):
-        """Makes a control group of version 1 or 2. Returns a command that runs its arguments in the group."""
+    def control_group(self, name, memory_bytes=None, cores=None, period_ms=100):
+        """Makes a control group of version 1 or 2. Returns a command that runs its arguments in the group.
+
+        The share of `cores` holds for each period. Its default is that of Docker and Kubernetes.
+        """
         is_v2, controllers = (CGROUPS / "cgroup.controllers").exists(), {}
         if memory_bytes:
             controllers["memory"] = {"memory.max" if is_v2 else "memory.limit_in_bytes": memory_bytes}
         if cores and is_v2:
-            controllers["cpu"] = {"cpu.max": f"{round(cores * QUOTA_PERIOD_MICROS)} {QUOTA_PERIOD_MICROS}"}
+            controllers["cpu"] = {"cpu.max": f"{round(cores * period_ms * 1000)} {period_ms * 1000}"}
         elif cores:
-            controllers["cpu"] = {"cpu.cfs_period_us": QUOTA_PERIOD_MICROS, "cpu.cfs_quota_us": round(cores * QUOTA_PERIOD_MICROS)}
+            controllers["cpu"] = {"cpu.cfs_period_us": period_ms * 1000, "cpu.cfs_quota_us": round(cores * period_ms * 1000)}
             controllers["cpuacct"] = {}
         command = []
         for controller, files in controllers.items():

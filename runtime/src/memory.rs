@@ -45,6 +45,8 @@ pub struct MemoryBudgets {
     pub cache: u64,
     /// One memtable; there are up to [`MEMTABLES_MAX`].
     pub memtable: u64,
+    /// One memtable of the write buffer.
+    pub write_buffer: u64,
     /// The raft log of all ranges, as far as it is kept for replicas that lag.
     pub log: u64,
     /// Writes in flight in one range.
@@ -71,6 +73,7 @@ impl MemoryBudgets {
         let budget = MemoryBudgets {
             cache: cache.unwrap_or(usual),
             memtable: share(32, 8, 64),
+            write_buffer: share(512, 1, 4),
             log: share(16, 16, 256),
             pending_writes: share(32, 8, 64),
             requests: share(32, 8, 64),

@@ -1,6 +1,7 @@
 """Measures whether a cluster uses many small machines, each a control group with a share of a core.
 
   manual    the best layout that we know: two ranges for each store, which neither split nor merge
+  pipelines on that layout, SETs in pipelines of 16 against single ones
   default   SET, then GET, each on a new cluster with one range. The placement driver finds the layout
   steady    three stores without limits take pipelined SETs. No split should make them slower
 
@@ -34,6 +35,21 @@ def manual(results, flags):
         results.row("layout", layout(cluster)[1])
 
 
+def pipelines(results, flags):
+    results.begin("pipelines", f"{describe(flags)} Two ranges for each store, and periods of {flags.period} ms. SETs a second, the median of three rounds.")
+    with Lab() as lab:
+        cluster = start(lab, flags, 2 * flags.stores)
+        spread_leaders(cluster)
+
+        def rate(keys, depth):
+            return cluster.bench("--command", "set", "--keys", keys, "--pipeline", depth, "--clients", CLIENTS_PER_STORE * flags.stores,
+                                 "--warmup", f"{flags.seconds / 80}s", "--duration", f"{flags.seconds / 30}s")["throughput"]
+
+        for keys in KEYS, 100 * KEYS:
+            single, pipelined = map(statistics.median, zip(*([rate(keys, 1), rate(keys, 16)] for _ in range(3))))
+            results.row(f"{keys:,} keys: single; in pipelines of 16", f"{single:,.0f}; {pipelined:,.0f} (**{pipelined / single:.2f}**)")
+
+
 def default(results, flags):
     results.begin("default", f"{describe(flags)} One range at first, and default settings.")
     for command in flags.commands:
@@ -56,7 +72,7 @@ def describe(flags):
 
 def start(lab, flags, ranges):
     """Returns a cluster that has all keys, and is at rest."""
-    cluster = lab.cluster("machines", flags.stores, ["--initial-ranges", ranges], divides_cores=False, limits={"cores": flags.cores})
+    cluster = lab.cluster("machines", flags.stores, ["--initial-ranges", ranges], divides_cores=False, limits={"cores": flags.cores, "period_ms": flags.period})
     for scheduler in ("range-merge", "range-split") if ranges > 1 else ():
         cluster.ctl("config", "set", scheduler, "off")
     replicate(cluster, flags.replicas)
@@ -127,10 +143,11 @@ def over_time(results, cluster, command, seconds, *flags):
 def add_flags(add):
     add("--stores", int, 12, "stores")
     add("--cores", float, 0.12, "the share of a core that each store may use")
+    add("--period", int, 100, "the milliseconds for which that share holds")
     add("--replicas", int, 3, "replicas of each range")
     add("--commands", some_of(["set", "get"]), "set,get", "the loads of `manual` and `default`")
     add("--seconds", int, 120, "length of a load of `default`; `steady` takes half of that, and `manual` an eighth")
 
 
 if __name__ == "__main__":
-    parts.run("machines", __doc__, [manual, default, steady], add_flags)
+    parts.run("machines", __doc__, [manual, pipelines, default, steady], add_flags)

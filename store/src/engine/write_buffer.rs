@@ -46,17 +46,13 @@ pub struct MemtableLimits {
     pub bytes: usize,
 }
 
-impl Default for MemtableLimits {
-    /// A scan waits a few milliseconds for such a memtable.
-    fn default() -> Self {
-        MemtableLimits {
-            records: 4096,
-            bytes: 1 << 20,
-        }
-    }
-}
-
 impl MemtableLimits {
+    /// The limits for memtables of so many bytes. A wide scan waits up to 10 ms for each MiB.
+    pub fn of(bytes: usize) -> Self {
+        let records = bytes / 256;
+        MemtableLimits { records, bytes }
+    }
+
     /// How many full memtables so many records and bytes are, rounded down.
     fn memtables_in(&self, records: usize, bytes: usize) -> usize {
         (records / self.records).max(bytes / self.bytes)

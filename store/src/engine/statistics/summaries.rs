@@ -45,6 +45,17 @@ impl SummaryCache {
         self.seed = self.seed.wrapping_add(1);
     }
 
+    /// Brings the sets of these keys into the processor's cache. One after the other, each [`replace`](Self::replace) would wait for memory.
+    pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k Bytes>) {
+        let at = |key: &Bytes| {
+            (xxh3_128_with_seed(key, self.seed) as usize).checked_rem(self.sets.len())
+        };
+        let sets = Vec::from_iter(keys.filter_map(at))
+            .into_iter()
+            .map(|at| &self.sets[at]);
+        std::hint::black_box(sets.fold(0, |all, it| all ^ it[0].0 ^ it[WAYS - 1].1[1]));
+    }
+
     /// Notes a write, and returns the summary of the one before it, if that is known.
     pub(super) fn replace(&mut self, key: &[u8], new: &RecordSummary) -> Option<RecordSummary> {
         let hash = xxh3_128_with_seed(key, self.seed);

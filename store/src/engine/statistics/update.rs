@@ -7,7 +7,7 @@ use crate::engine::{Snapshot, WriteBatch};
 use bytes::Bytes;
 use rangekv_model::statistics::{RecordCounts, RecordSummary};
 use std::cell::LazyCell;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 /// The most memory for deferred keys, bytes. Beyond it, their buckets are left to a recount.
@@ -19,6 +19,9 @@ pub(super) const DEFERRED_BYTES: usize = 384;
 /// Deletions in one bucket are dense if they take an eighth of its records, but at least and at most so many. They are deferred even if
 /// their records are in memory: one scan reads them for less than their lookups.
 const DENSE_DELETIONS: (i64, i64) = (8, 64);
+
+/// For so many writes to one bucket, a scan is tried instead of a lookup for each.
+const SCANNED_WRITES_MIN: usize = 256;
 
 pub(super) struct StatisticsUpdate<'a> {
     pub state: &'a mut StatisticsState,
@@ -52,6 +55,25 @@ impl StatisticsEngine {
         change.batch.puts.sort_by(|a, b| a.0.cmp(&b.0));
         self.engine.write(&change.batch);
         result
+    }
+
+    /// Whether one scan shows that none of many `writes`, which are in key order, replaces a record.
+    fn are_new(&self, writes: &[(u64, &Bytes, &Option<Bytes>)]) -> bool {
+        let [(_, first, _), .., (_, last, _)] = writes else {
+            return false;
+        };
+        if writes.len() < SCANNED_WRITES_MIN || writes.iter().any(|it| it.2.is_none()) {
+            return false;
+        }
+        let end = [last, &[0][..]].concat();
+        let mut is_empty = self.engine.begins_in_memory((first, &end), false);
+        if is_empty {
+            self.engine.scan(first, &end, &mut |_, _| {
+                is_empty = false;
+                ControlFlow::Break(())
+            });
+        }
+        is_empty
     }
 
     /// The summary of the present record of `key`; `None` = a file must be read for it.
@@ -176,6 +198,7 @@ impl StatisticsUpdate<'_> {
         );
         writes.sort_by_key(|&(id, key, _)| (id, key));
         writes.dedup_by(|a, b| a.1 == b.1);
+        self.state.recent.prefetch(writes.iter().map(|it| it.1));
         let before = LazyCell::new(|| engine.snapshot());
         let mut owners = DeadElementFinder::default();
         for of_bucket in writes.chunk_by(|a, b| a.0 == b.0) {
@@ -183,6 +206,7 @@ impl StatisticsUpdate<'_> {
             let deletions = of_bucket.iter().filter(|it| it.2.is_none()).count() as i64;
             let is_dense = deletions >= least
                 && deletions >= most.min(self.bucket(of_bucket[0].0).counts.records / 8);
+            let is_new = statistics.are_new(of_bucket);
             for &(id, key, record) in of_bucket {
                 let new = record
                     .as_ref()
@@ -202,7 +226,9 @@ impl StatisticsUpdate<'_> {
                 let bucket = self.bucket(id);
                 let old = match bucket.deferred.get_mut(key) {
                     Some(deferred) => Some(std::mem::replace(&mut deferred.latest, new)),
-                    None if recent.is_some() || is_cleared => Some(recent.unwrap_or_default()),
+                    None if recent.is_some() || is_cleared || is_new => {
+                        Some(recent.unwrap_or_default())
+                    }
                     None if is_scanned => None,
                     None => statistics.peek_summary(key, bucket),
                 };

@@ -33,6 +33,9 @@ pub enum Error {
 pub(crate) const SHUT_OUT: &str = "This cluster writes no more backups there. Stop one of the two, or give it its own --backup-to. \
     Then run `rangekv backup reset` in this cluster";
 
+/// The end of an error that says that a point is newer than the cluster.
+pub(crate) const FINALIZE: &str = "upgrade all nodes, then run `rangekv ctl upgrade finalize`";
+
 /// The result of this crate's functions.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -57,9 +60,10 @@ impl Error {
         matches!(self, Error::Object { fault, .. } if fault.starts_with(ENCRYPTED))
     }
 
-    /// Whether a newer program would read the object.
+    /// Whether a newer program would read the object, or a newer cluster take the point.
     pub fn needs_upgrade(&self) -> bool {
         matches!(self, Error::Object { fault, .. } if fault.ends_with(NEWER))
+            || matches!(self, Error::Refused(why) if why.ends_with(FINALIZE))
     }
 }
 

@@ -37,6 +37,8 @@ const CACHE_BYTES_USUAL_MAX: u64 = 1 << 30;
 
 /// Memtables of the state engine, the one that is written included.
 const MEMTABLES_MAX: u64 = 3;
+/// The write buffer has two memtables, and each may grow to twice its size.
+const WRITE_BUFFERS_MAX: u64 = 4;
 
 /// The bounds, bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +101,7 @@ impl MemoryBudgets {
     /// The most that everything but the caches holds, as far as one client and one range go.
     fn beside_cache(&self) -> u64 {
         MEMTABLES_MAX * self.memtable
+            + WRITE_BUFFERS_MAX * self.write_buffer
             + self.log
             + self.pending_writes
             + self.requests

@@ -143,8 +143,9 @@ async fn check_version(site: RestoreTarget<'_>, point: &RestorePoint) -> Result<
     point.check_age()?;
     if version < point.cluster_version {
         return Err(Error::Refused(format!(
-            "the backup is of cluster version {}, and this cluster has version {version}: upgrade all nodes, then run `rangekv ctl upgrade finalize`",
-            point.cluster_version
+            "the backup is of cluster version {}, and this cluster has version {version}: {}",
+            point.cluster_version,
+            crate::error::FINALIZE
         )));
     }
     Ok(())

@@ -47,10 +47,7 @@ pub(crate) fn incrbyfloat(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
     let text = call.read_string(&key)?;
     let (before, expires_at_ms) = match &text {
-        Some(text) => (
-            text.whole().and_then(LongDouble::parse),
-            text.expires_at_ms(),
-        ),
+        Some(text) => (text.float(call.txn), text.expires_at_ms()),
         None => (Some(LongDouble::ZERO), None),
     };
     let before = before.ok_or(CommandError::NotFloat)?;

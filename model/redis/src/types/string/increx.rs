@@ -107,7 +107,7 @@ trait IncrexNumber: Copy + PartialOrd {
     fn limits() -> (Self, Self);
     fn parse(text: &[u8]) -> Option<Self>;
     /// The number that a key holds.
-    fn stored(text: &StoredString<'_>) -> CommandResult<Self>;
+    fn stored(text: &StoredString<'_>, call: &CommandCall) -> CommandResult<Self>;
     /// `None` if the sum is out of range.
     fn plus(self, by: Self) -> Option<Self>;
     fn minus(self, other: Self) -> CommandResult<Self>;
@@ -125,7 +125,7 @@ fn add<N: IncrexNumber>(call: &mut CommandCall, options: &IncrexOptions, by: N) 
     let new_expiry = new_expiry.transpose()?;
     let key = call.key(1);
     let (before, old_expiry) = match call.read_string(&key)? {
-        Some(text) => (N::stored(&text)?, text.expires_at_ms()),
+        Some(text) => (N::stored(&text, call)?, text.expires_at_ms()),
         None => (N::ZERO, None),
     };
     let after = match before.plus(by) {
@@ -177,7 +177,7 @@ impl IncrexNumber for i64 {
         parse_int(text)
     }
 
-    fn stored(text: &StoredString<'_>) -> CommandResult<Self> {
+    fn stored(text: &StoredString<'_>, _: &CommandCall) -> CommandResult<Self> {
         let number = text.whole().and_then(parse_int);
         number.ok_or(CommandError::NotInteger)
     }
@@ -217,8 +217,8 @@ impl IncrexNumber for LongDouble {
         LongDouble::parse(text)
     }
 
-    fn stored(text: &StoredString<'_>) -> CommandResult<Self> {
-        match text.whole().and_then(LongDouble::parse) {
+    fn stored(text: &StoredString<'_>, call: &CommandCall) -> CommandResult<Self> {
+        match text.float(call.txn) {
             Some(number) if number.is_infinite() => {
                 Err(CommandError::Of("ERR value cannot be Infinity"))
             }

@@ -73,7 +73,7 @@ pub(crate) fn size(view: &dyn View, text: &StoredString<'_>, samples: u64) -> u6
         return 0;
     }
     let (mut read, mut bytes, mut seen) = (0, 0, text.len());
-    text.visit(view, 0, text.len(), &mut |at, chunk| {
+    text.visit_stored(view, 0, text.len(), &mut |at, chunk| {
         if read == samples {
             seen = at;
             return ControlFlow::Break(());

@@ -55,6 +55,14 @@ impl NodeServices for RedisInfoProvider {
         sentinel::answer(&self.node, names)
     }
 
+    fn masters(&self, names: &[String]) -> Vec<(String, rangekv_proto::StoreId)> {
+        self.node.sentinel_masters(names)
+    }
+
+    fn zone(&self) -> &str {
+        &self.node.membership.addresses.zone
+    }
+
     fn cluster_version(&self) -> ClusterVersion {
         self.node.shared.cluster_version()
     }
@@ -146,6 +154,9 @@ impl NodeServices for RedisInfoProvider {
                 line("tcp_port", port.unwrap_or_default().to_owned());
                 line("uptime_in_seconds", uptime.to_string());
                 line("uptime_in_days", (uptime / 86_400).to_string());
+                if !self.zone().is_empty() {
+                    line("availability_zone", self.zone().into());
+                }
                 line("rangekv_cluster", format!("{:016x}", node.identity.cluster));
                 line("rangekv_store", node.identity.store.to_string());
                 line("rangekv_node", node.identity.name.clone());

@@ -26,7 +26,7 @@ use rangekv_model_redis::eviction::MemoryQuota;
 use rangekv_model_redis::layout::keys::DatabaseSet;
 use rangekv_model_redis::reply;
 use rangekv_proto::backup::deletion::Kind;
-use rangekv_proto::{ClusterVersion, ReplySink};
+use rangekv_proto::{ClusterVersion, ReplySink, StoreId};
 use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::retry::RetryPolicy;
 use rangekv_router::trace::Tracer;
@@ -152,6 +152,16 @@ pub trait NodeServices: Send + Sync {
         let cluster = self.cluster();
         let masters = names.iter().map(|it| (it.clone(), cluster.me)).collect();
         SentinelView { cluster, masters }
+    }
+
+    /// The masters of [`sentinel`](Self::sentinel), for a client that does not use this node as one.
+    fn masters(&self, names: &[String]) -> Vec<(String, StoreId)> {
+        self.sentinel(names).masters
+    }
+
+    /// The zone of this node; empty = it has none.
+    fn zone(&self) -> &str {
+        ""
     }
 
     /// The version that all nodes understand, as far as this node knows.

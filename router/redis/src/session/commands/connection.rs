@@ -164,7 +164,8 @@ impl Session {
             self.state.name = name;
         }
         let mut reply = ReplyWriter::new(protocol);
-        reply.map(7);
+        let zone = Some(self.frontend.node.zone()).filter(|it| !it.is_empty());
+        reply.map(7 + usize::from(zone.is_some()));
         reply.bulk(b"server").bulk(b"redis");
         reply.bulk(b"version").bulk(REDIS_VERSION.as_bytes());
         reply.bulk(b"proto").int(i64::from(protocol.version()));
@@ -172,6 +173,9 @@ impl Session {
         reply.bulk(b"mode").bulk(b"standalone");
         reply.bulk(b"role").bulk(b"master");
         modules::list(reply.bulk(b"modules"));
+        if let Some(zone) = zone {
+            reply.bulk(b"availability_zone").bulk(zone.as_bytes());
+        }
         Ok(reply.finish())
     }
 

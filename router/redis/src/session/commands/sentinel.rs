@@ -1,6 +1,6 @@
 //! `SENTINEL`: every node answers as a sentinel, on its usual port, so that clients fail over without a load balancer.
 //!
-//! The *master* of a name is the node that its clients should use, and all others are its replicas. Every node takes writes, so sentinels that disagree
+//! The *master* of a name is the node that its clients should use, and the nodes that are no master are its replicas. Every node takes writes, so sentinels that disagree
 //! do no harm, and they need no vote. A node that is cut off names no master. Its clients then ask the next sentinel.
 
 use super::slots::{ClusterView, StoreView};
@@ -23,7 +23,7 @@ const HELP: &[&str] = &[
     "MYID",
     "    Answers the id of this node.",
     "REPLICAS <name>",
-    "    Describes all nodes but the master. They take writes, too.",
+    "    Describes the nodes that are no master. They take writes, too.",
     "SENTINELS <name>",
     "    Describes all nodes but this one.",
 ];
@@ -52,6 +52,14 @@ impl SentinelView {
         stores.filter(move |it| Some(it.id) != store)
     }
 
+    /// The nodes that answer `ROLE` with `slave`. If there are none, all but the master of `name`.
+    fn replicas(&self, name: &str) -> impl Iterator<Item = &StoreView> {
+        let is_replica = |store: &&StoreView| self.masters.iter().all(|it| it.1 != store.id);
+        let has_replicas = self.all_but(None).any(|it| is_replica(&it));
+        let others = self.all_but(self.master(name).map(|it| it.id));
+        others.filter(move |it| !has_replicas || is_replica(it))
+    }
+
     /// What masters, replicas and sentinels have in common. `here` is the host under which the client has reached this node.
     fn node(&self, store: &StoreView, here: &str, name: String, flags: &str) -> Fields {
         vec![
@@ -73,7 +81,7 @@ impl SentinelView {
         let quorum = self.cluster.stores.len() / 2 + 1;
         fields.extend([
             ("role-reported", "master".into()),
-            ("num-slaves", others.clone()),
+            ("num-slaves", self.replicas(name).count().to_string()),
             ("num-other-sentinels", others),
             ("quorum", quorum.to_string()),
         ]);
@@ -136,6 +144,28 @@ impl RedisFrontend {
 }
 
 impl Session {
+    /// `ROLE` agrees with the sentinels, because their clients check that. `INFO` and `HELLO` don't: some plain clients would refuse to write.
+    pub(crate) fn role(&self) -> Bytes {
+        let (node, mut reply) = (&self.frontend.node, ReplyWriter::new(self.state.protocol));
+        let (cluster, masters) = (node.cluster(), node.masters(&self.frontend.master_names()));
+        let is_master = masters.iter().any(|it| it.1 == cluster.me);
+        match masters
+            .first()
+            .filter(|_| !is_master)
+            .and_then(|it| cluster.store(it.1))
+        {
+            Some(master) => {
+                reply
+                    .array(5)
+                    .bulk(b"slave")
+                    .bulk(master.host(&self.here()).as_bytes());
+                reply.int(master.port.into()).bulk(b"connected").int(0)
+            }
+            None => reply.array(3).bulk(b"master").int(0).array(0),
+        };
+        reply.finish()
+    }
+
     pub(crate) fn sentinel_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
         let names = self.frontend.master_names();
         let (view, here) = (self.frontend.node.sentinel(&names), &self.here());
@@ -159,7 +189,7 @@ impl Session {
                 let Some(master) = master else { return Ok(reply::nil_array(self.state.protocol)); };
                 reply.array(2).bulk(master.host(here).as_bytes()).bulk(master.port.to_string().as_bytes());
             }
-            b"replicas" | b"slaves" => put_all(&mut reply, name.map(|_| view.all_but(master.map(|it| it.id)))?.map(|it| view.describe_replica(here, &typed, it))),
+            b"replicas" | b"slaves" => put_all(&mut reply, view.replicas(name?).map(|it| view.describe_replica(here, &typed, it))),
             b"sentinels" => put_all(&mut reply, name.map(|_| view.all_but(Some(view.cluster.me)))?.map(|it| view.describe_sentinel(here, it))),
             b"ckquorum" => {
                 let usable = name.map(|_| view.all_but(None))?.filter(|it| it.is_up).count();

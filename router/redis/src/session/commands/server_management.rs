@@ -56,11 +56,7 @@ impl Session {
                 reply.array(2).bulk(b"sentinel").bulks(names);
                 Ok(reply.finish())
             }
-            ServerCommand::Role => {
-                let mut reply = ReplyWriter::new(self.state.protocol);
-                reply.array(3).bulk(b"master").int(0).array(0);
-                Ok(reply.finish())
-            }
+            ServerCommand::Role => Ok(self.role()),
             ServerCommand::ReplicaOf => match number::parse_int(&args[2]) {
                 _ if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") => Ok(reply::ok()),
                 Some(0..=65535) => refused("is not supported: every node takes writes, and the cluster places replicas by itself"),

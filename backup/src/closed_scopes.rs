@@ -355,6 +355,11 @@ impl Evaluator for ScopeGuardedRedis {
         RedisModel.scans_keyspace(command)
     }
 
+    /// The leader may have heard of an opening first.
+    fn is_for_followers(&self, command: &Bytes) -> bool {
+        self.0.redis() == ClosedDatabases::default() && RedisModel.is_for_followers(command)
+    }
+
     fn may_grow(&self, command: &Bytes) -> bool {
         RedisModel.may_grow(command)
     }

@@ -363,6 +363,12 @@ pub trait Evaluator: Send + Sync {
         false
     }
 
+    /// Whether a follower should try to evaluate a read-only command.
+    fn is_for_followers(&self, command: &Bytes) -> bool {
+        let _ = command;
+        false
+    }
+
     /// Whether a command may make the data larger. All other commands run even if the disk is almost full, because
     /// they free disk space. Commands that call others, such as scripts, ask [`Txn::has_disk_space`] instead.
     fn may_grow(&self, command: &Bytes) -> bool {

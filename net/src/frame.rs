@@ -60,6 +60,7 @@ pub fn call_bytes(call: &PeerCall) -> usize {
         | PeerCall::Eviction(bytes)
         | PeerCall::WriteDelays(bytes)
         | PeerCall::Reads(bytes)
+        | PeerCall::ReadIndex(bytes)
         | PeerCall::Sequencer(bytes) => bytes.len() + CALL_OVERHEAD_BYTES,
     }
 }

@@ -15,7 +15,8 @@
 use std::fmt;
 
 /// The features that need a later version than [`ClusterVersion::OLDEST`], each with that version.
-const FEATURES: &[(ClusterVersion, &str)] = &[];
+const FEATURES: &[(ClusterVersion, &str)] =
+    &[(ClusterVersion::FOLLOWER_READS, "reads at followers")];
 
 /// The version of the record and message formats. A program supports the versions from
 /// [`OLDEST`](Self::OLDEST) to [`CURRENT`](Self::CURRENT). In messages and files, 0 means that no version is known.
@@ -30,6 +31,9 @@ impl ClusterVersion {
 
     /// Bitmaps are stored in chunks of 1 KiB.
     pub const SMALL_BITMAP_CHUNKS: ClusterVersion = ClusterVersion(14);
+
+    /// Followers ask their leaders for [read indexes](crate::read_index).
+    pub const FOLLOWER_READS: ClusterVersion = ClusterVersion(14);
 
     /// The oldest version whose restore points this program reads. It need not rise with [`OLDEST`](Self::OLDEST).
     pub const OLDEST_RESTORED: ClusterVersion = ClusterVersion(13);

@@ -10,6 +10,7 @@ pub mod cluster_version;
 pub mod convert;
 pub mod database_settings;
 pub mod hex;
+pub mod read_index;
 mod rejected_streams;
 pub mod request_codec;
 pub mod reservation;

@@ -7,7 +7,8 @@
 //!
 //! Integers are LEB128 varints. Kinds of requests: 0 command, 1 read-only command (both begin with the evaluator's
 //! byte), 2 admin, 3 heartbeat, 4 Pub/Sub, 5 transaction, 6 named write (as a command), 7 question about a named write
-//! (its term), 8 transaction for a sequencer, 9 reads of several ranges, 10 eviction report. Kinds 6 and 7 have the write's id before the length. Kinds of responses: 0 reply, 1 `Error` in protobuf. A traced request has 64
+//! (its term), 8 transaction for a sequencer, 9 reads of several ranges, 10 eviction report,
+//! 11 question for read indexes. Kinds 6 and 7 have the write's id before the length. Kinds of responses: 0 reply, 1 `Error` in protobuf. A traced request has 64
 //! added to its kind, followed by its mark, little-endian. Traced requests are sent only to stores that have said that
 //! they understand them. A request in a request stream has 32 added, followed by its tag, little-endian.
 //!
@@ -32,6 +33,7 @@ const OUTCOME: u8 = 7;
 const SEQUENCER: u8 = 8;
 const READS: u8 = 9;
 const EVICTION: u8 = 10;
+const READ_INDEX: u8 = 11;
 static NOTHING: Bytes = Bytes::new();
 /// Added to the kind of a traced request.
 const TRACED: u8 = 64;
@@ -69,6 +71,7 @@ pub fn put_call(out: &mut BytesMut, token: u64, call: &PeerCall) {
         PeerCall::Sequencer(bytes) => put_message(out, RangeId(0), SEQUENCER, bytes),
         PeerCall::Eviction(bytes) => put_message(out, RangeId(0), EVICTION, bytes),
         PeerCall::Reads(bytes) => put_message(out, RangeId(0), READS, bytes),
+        PeerCall::ReadIndex(bytes) => put_message(out, RangeId(0), READ_INDEX, bytes),
     }
 }
 
@@ -168,6 +171,7 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), MalformedMessage> {
         SEQUENCER => return Ok((token, PeerCall::Sequencer(bytes))),
         EVICTION => return Ok((token, PeerCall::Eviction(bytes))),
         READS => return Ok((token, PeerCall::Reads(bytes))),
+        READ_INDEX => return Ok((token, PeerCall::ReadIndex(bytes))),
         TXN => RequestBody::Txn(bytes),
         WRITE => RequestBody::Write {
             id,
@@ -293,6 +297,7 @@ mod tests {
             PeerCall::Heartbeat(Bytes::from_static(b"h")),
             PeerCall::Sequencer(Bytes::from_static(b"t")),
             PeerCall::Reads(Bytes::from_static(b"r")),
+            PeerCall::ReadIndex(Bytes::from_static(b"i")),
             PeerCall::PubSub(Bytes::from_static(b"p")),
             PeerCall::Metadata(Bytes::from_static(b"m")),
             PeerCall::Quarantine(Bytes::new()),

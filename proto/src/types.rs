@@ -407,6 +407,8 @@ pub enum PeerCall {
     Sequencer(Bytes),
     /// Reads of several ranges that the other store leads: `internal::Reads`, encoded.
     Reads(Bytes),
+    /// A follower's [question](crate::read_index) about ranges that the other store leads.
+    ReadIndex(Bytes),
 }
 
 impl PeerCall {
@@ -421,6 +423,7 @@ impl PeerCall {
             | PeerCall::Eviction(_)
             | PeerCall::WriteDelays(_)
             | PeerCall::Reads(_)
+            | PeerCall::ReadIndex(_)
             | PeerCall::Ping => true,
             PeerCall::Sequencer(_) => false,
         }
@@ -440,6 +443,7 @@ impl PeerCall {
             | PeerCall::Heartbeat(_)
             | PeerCall::Sequencer(_)
             | PeerCall::Reads(_)
+            | PeerCall::ReadIndex(_)
             | PeerCall::Ping => None,
         }
     }

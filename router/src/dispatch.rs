@@ -25,6 +25,7 @@
 mod abandon;
 mod ambiguous_results;
 mod call;
+mod follower_reads;
 mod request_stream;
 mod single_call;
 
@@ -79,6 +80,8 @@ pub struct Dispatcher {
     expiry_ms: u64,
     /// Requests that [`flush`](Self::flush) sends, by store.
     outbox: Vec<(StoreId, Vec<(Request, u64)>)>,
+    /// The tokens of the calls for which it asks.
+    questions: Vec<u64>,
     /// Traced commands under way; most often none.
     traced: Vec<PendingTrace>,
     /// Names for writes; `None` = writes are sent without names.
@@ -109,6 +112,7 @@ impl Dispatcher {
             first_token: 1,
             expiry_ms: u64::MAX,
             outbox: Vec::new(),
+            questions: Vec::new(),
             traced: Vec::new(),
             names: None,
             connection: None,
@@ -239,7 +243,7 @@ impl Dispatcher {
     /// this thread.
     pub fn start(
         &mut self,
-        mut call: RangeCall,
+        call: RangeCall,
         route: Option<Arc<Route>>,
         now_ms: u64,
         stores: &dyn StoreSender,
@@ -258,12 +262,6 @@ impl Dispatcher {
                 self.hold_unrouted(call, now_ms, stores);
                 return None;
             }
-            Some(stream) if stream.is_recovering() => {
-                call.attempts.token = self.first_token + self.in_flight.len() as u64;
-                self.in_flight.push_back(None);
-                stream.refused.push(call);
-                return None;
-            }
             Some(stream) => stream,
             None => {
                 let (store, term) = target(&route, &call, stores.local());
@@ -280,12 +278,39 @@ impl Dispatcher {
                     term,
                     in_flight: 0,
                     ambiguous_results: 0,
+                    asking: VecDeque::new(),
                     accepted: 0,
                     refused: Vec::new(),
                     retry_at_ms: now_ms,
                 })
             }
         };
+        // follower-keeps-order
+        let is_asking = !stream.asking.is_empty();
+        let asks = call.read_only
+            && call.attempts.tries == 0
+            && (is_asking || stream.is_empty())
+            && stream.store != stores.local()
+            && stream.term > PROBE_TERM
+            && stores.may_read_as_follower(range, call.evaluator, &call.command);
+        if is_asking && !asks {
+            self.forward(range, None, now_ms);
+        }
+        self.send(call, range, asks, now_ms);
+        None
+    }
+
+    /// Adds a call to the request stream of `range`. The next flush sends it, or if it `asks`, its question.
+    fn send(&mut self, mut call: RangeCall, range: RangeId, asks: bool, now_ms: u64) {
+        let stream = self
+            .streams
+            .get_mut(&range)
+            .expect("the caller has made it");
+        if stream.is_recovering() {
+            call.attempts.token = self.first_token + self.in_flight.len() as u64;
+            self.in_flight.push_back(None);
+            return stream.refused.push(call);
+        }
         let (store, term) = (stream.store, stream.term);
         let is_first = stream.in_flight == 0;
         let tag = |name| RequestStreamTag::new(name, is_first);
@@ -304,7 +329,12 @@ impl Dispatcher {
         };
         let check_ms = attempts.try_until_ms.min(now_ms + LOST_AFTER_MS);
         self.expiry_ms = self.expiry_ms.min(check_ms);
-        (attempts.named, attempts.is_extended) = (None, false);
+        (attempts.named, attempts.is_extended, attempts.is_asking) = (None, false, asks);
+        if asks {
+            stream.asking.push_back(token);
+            self.questions.push(token);
+            return self.in_flight.push_back(Some(call));
+        }
         let body = match &mut self.names {
             // Somebody must lead in this term.
             Some(names) if !call.read_only && term > PROBE_TERM => {
@@ -327,7 +357,6 @@ impl Dispatcher {
         request.mark = mark;
         request.request_stream = self.connection.map_or(RequestStreamTag::NONE, tag);
         self.push(store, request, token);
-        None
     }
 
     /// Lets the next flush send a request.
@@ -357,6 +386,15 @@ impl Dispatcher {
 
     /// Sends what was started since the last flush.
     pub fn flush(&mut self, stores: &dyn StoreSender) {
+        for token in self.questions.drain(..) {
+            // It is gone if it has been forwarded since.
+            let call = self
+                .in_flight
+                .get(token.wrapping_sub(self.first_token) as usize);
+            if let Some(to) = call.and_then(|it| it.as_ref()?.attempts.last) {
+                stores.ask_read_index(to.store, to.range, &self.sink, token);
+            }
+        }
         for (store, batch) in &mut self.outbox {
             if !batch.is_empty() {
                 stores.send_batch(*store, batch, &self.sink);
@@ -382,6 +420,9 @@ impl Dispatcher {
         };
         if call.attempts.ambiguous_result.is_some() {
             return self.on_answer(call, &response, now_ms);
+        }
+        if call.attempts.is_asking {
+            return self.on_read_index(call, response, now_ms, stores);
         }
         match response {
             Ok(reply) => Some(self.end(call, Ok(reply))),

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use rangekv_model::memory::MemoryCheck;
 use rangekv_proto::internal::{Reads, ReadsReply};
+use rangekv_proto::read_index::{encode_question, ReadIndex};
 use rangekv_proto::{
     EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId, UserNameHash,
 };
@@ -92,6 +93,34 @@ pub trait StoreSender: Send + Sync {
         evaluator: EvaluatorId,
         command: &Bytes,
     ) -> Option<Bytes>;
+
+    /// Whether a read-only command should [ask](Self::ask_read_index) the leader of `range`, and be evaluated at this store's follower.
+    fn may_read_as_follower(&self, _range: RangeId, _: EvaluatorId, _command: &Bytes) -> bool {
+        false
+    }
+
+    /// Asks `store` for the [`ReadIndex`] of `range`, under the rules of [`send`](Self::send).
+    fn ask_read_index(
+        &self,
+        store: StoreId,
+        range: RangeId,
+        sink: &Arc<dyn ReplySink>,
+        token: u64,
+    ) {
+        let question = encode_question(&[(range, 1)]);
+        self.call(store, PeerCall::ReadIndex(question), sink, token);
+    }
+
+    /// As [`read_local`](Self::read_local), at a follower whose leader has answered. It takes the range with its version.
+    fn read_as_follower(
+        &self,
+        _range: (RangeId, u64),
+        _leader: &ReadIndex,
+        _: EvaluatorId,
+        _command: &Bytes,
+    ) -> Option<Bytes> {
+        None
+    }
 
     /// As [`read_local`](Self::read_local), for the commands of a [snapshot read](crate::txn::snapshot_read).
     fn read_ranges(&self, _reads: &Reads) -> Option<ReadsReply> {

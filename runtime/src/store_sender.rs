@@ -13,6 +13,7 @@ use rangekv_node::placement::heartbeat::HeartbeatTrigger;
 use rangekv_node::placement::PlacementServer;
 use rangekv_node::sequencer::SequencerMailbox;
 use rangekv_proto::internal::{reads::Read, Reads, ReadsReply};
+use rangekv_proto::read_index::ReadIndex;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
     EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId, UserNameHash,
@@ -87,24 +88,24 @@ impl StoreSender for NodeStoreSender {
         evaluator: EvaluatorId,
         command: &Bytes,
     ) -> Option<Bytes> {
-        let now = clock::now();
-        if self.memory.is_short_at(now.mono_ns) {
-            return None;
-        }
-        let ask = || PrefetchRequest {
-            range,
-            version,
-            evaluator,
-            command: command.clone(),
-        };
-        if self.disk_waits.is_cold(now.mono_ns) && self.reader.may_need_disk(&ask(), now) {
-            return None;
-        }
-        let read = self.reader.begin(range, version, evaluator, command, now)?;
-        // The clock is read again: the lease must cover the whole read.
-        let mono_ns = clock::mono_ns();
-        self.disk_waits.note(now.mono_ns, mono_ns);
-        read.validate(ClockReading { mono_ns, ..now })
+        self.read((range, version), None, evaluator, command)
+    }
+
+    fn may_read_as_follower(&self, range: RangeId, model: EvaluatorId, command: &Bytes) -> bool {
+        !self.mailbox.is_stuck() && self.reader.may_read_as_follower(range, model, command)
+    }
+
+    fn read_as_follower(
+        &self,
+        range: (RangeId, u64),
+        leader: &ReadIndex,
+        model: EvaluatorId,
+        command: &Bytes,
+    ) -> Option<Bytes> {
+        let reply = self.read(range, Some(leader), model, command);
+        self.reader
+            .note_follower_read(range.0, leader, reply.is_some());
+        reply
     }
 
     fn read_ranges(&self, reads: &Reads) -> Option<ReadsReply> {
@@ -113,6 +114,7 @@ impl StoreSender for NodeStoreSender {
             let ask = PrefetchRequest {
                 range: RangeId(read.range),
                 version: read.version,
+                leader: None,
                 evaluator: EvaluatorId(reads.evaluator as u8),
                 command: read.command.clone(),
             };
@@ -162,6 +164,38 @@ impl NodeStoreSender {
         self.shared.time_ms(now) * 1_000 + now.mono_ns / 1_000 % 1_000
     }
 
+    /// Reads on the calling thread, under the lease or with the answer of the `leader`.
+    #[inline]
+    fn read(
+        &self,
+        (range, version): (RangeId, u64),
+        leader: Option<&ReadIndex>,
+        evaluator: EvaluatorId,
+        command: &Bytes,
+    ) -> Option<Bytes> {
+        let now = clock::now();
+        if self.memory.is_short_at(now.mono_ns) {
+            return None;
+        }
+        let ask = || PrefetchRequest {
+            range,
+            version,
+            leader: leader.copied(),
+            evaluator,
+            command: command.clone(),
+        };
+        if self.disk_waits.is_cold(now.mono_ns) && self.reader.may_need_disk(&ask(), now) {
+            return None;
+        }
+        let read = self
+            .reader
+            .begin_with((range, version), leader, evaluator, command, now)?;
+        // The clock is read again: the lease must cover the whole read.
+        let mono_ns = clock::mono_ns();
+        self.disk_waits.note(now.mono_ns, mono_ns);
+        read.validate(ClockReading { mono_ns, ..now })
+    }
+
     /// Calls of this process to any store, in order.
     fn pass_on(&self, store: StoreId, calls: impl Iterator<Item = OutgoingCall>) {
         if store == self.me {
@@ -180,7 +214,7 @@ impl NodeStoreSender {
     fn refuse(&self, calls: impl Iterator<Item = OutgoingCall>) -> Vec<OutgoingCall> {
         let is_client = |call: &PeerCall| match call {
             PeerCall::Range(request) => is_refusable(request),
-            PeerCall::Sequencer(_) | PeerCall::Reads(_) => true,
+            PeerCall::Sequencer(_) | PeerCall::Reads(_) | PeerCall::ReadIndex(_) => true,
             PeerCall::Heartbeat(_)
             | PeerCall::PubSub(_)
             | PeerCall::Metadata(_)
@@ -211,6 +245,10 @@ impl NodeStoreSender {
             PeerCall::Range(request) => Some((request, sink, token)),
             PeerCall::Ping => {
                 sink.complete(token, Ok(self.transport.membership.witness.progress()));
+                None
+            }
+            PeerCall::ReadIndex(question) => {
+                sink.complete(token, Ok(self.reader.read_indexes(&question, clock::now)));
                 None
             }
             PeerCall::Heartbeat(heartbeat) => {

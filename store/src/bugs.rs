@@ -24,6 +24,12 @@ rangekv_proto::declare_bugs! {
         DirtyRefusal = "dirty_refusal",
         /// A new leader answers reads before it has applied an entry of its own term.
         ReadBeforeFirstEntry = "read_before_first_entry",
+        /// A leader without a lease tells its followers an index to read at.
+        IndexWithoutLease = "index_without_lease",
+        /// A follower reads before it has applied the index that its leader has named.
+        ReadBeforeApply = "read_before_apply",
+        /// A follower reads lock keys that a transaction holds at the leader.
+        FollowerIgnoresLocks = "follower_ignores_locks",
         /// A split leaves the epoch's version as it was.
         SplitWithoutEpoch = "split_without_epoch",
         /// A snapshot says that it was taken later than it was.
@@ -158,7 +164,8 @@ impl Bug {
     pub const OF_DISKS: [Bug; 2] = [Bug::SyncMarkIgnored, Bug::OldStateTakenForSnapshot];
 
     /// Those that only transactions across ranges can show.
-    pub const OF_TRANSACTIONS: [Bug; 18] = [
+    pub const OF_TRANSACTIONS: [Bug; 19] = [
+        Bug::FollowerIgnoresLocks,
         Bug::LocksNotRead,
         Bug::LocksNotSent,
         Bug::LocksNotDeleted,

@@ -6,8 +6,7 @@
 //! again when the batch is visible. A reader notes the mark of each lock key before it reads a record of it, and checks all
 //! noted marks after each further record.
 //!
-//! The worker keeps marks only for ranges that this store leads. So a reader also checks that its range's generation is
-//! unchanged: the store may have lost the leadership meanwhile, and write what another leader tells it.
+//! A reader also checks that its range's generation is unchanged. Snapshots, and a follower's large writes, change no marks.
 //!
 //! Invariants:
 //! - All records that an evaluation reads belong to one moment (one-moment). If a record does not, the evaluation is
@@ -29,14 +28,13 @@ use crate::engine::{Snapshot, StateEngine};
 use crate::shared::SharedRangeState;
 use crate::sync::{AtomicU64, MARKS};
 use bytes::Bytes;
-use foldhash::fast::FixedState;
 use rangekv_model::eval::{give_up, Evaluator, View, Visitor, WriteVisitor};
 use rangekv_model::statistics::StatisticsView;
 use std::cell::{Cell, OnceCell, RefCell};
-use std::hash::BuildHasher;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// In a mark: a batch with writes to its lock keys is being written.
 const WRITING: u64 = 1;
@@ -46,6 +44,9 @@ const HELD_BITS: u64 = BEGUN - HELD;
 /// In a mark, and in [`SeqlockTable::holds`]: counts all batches and holds that have begun.
 const BEGUN: u64 = 1 << 32;
 
+/// A mark's group is its number modulo this.
+const GROUPS: usize = u64::BITS as usize;
+
 /// The marks of all lock keys of a store.
 #[derive(Debug)]
 pub struct SeqlockTable {
@@ -54,6 +55,8 @@ pub struct SeqlockTable {
     pub(crate) changes: Arc<AtomicU64>,
     /// How many holds there are now, and how many have begun.
     holds: AtomicU64,
+    /// How many holds the marks of each [group](Self::held) have now.
+    held_groups: Box<[AtomicU64]>,
 }
 
 #[derive(Debug, Default)]
@@ -69,14 +72,15 @@ impl Default for SeqlockTable {
             marks: (0..MARKS).map(|_| Seqlock::default()).collect(),
             changes: Arc::default(),
             holds: AtomicU64::new(0),
+            held_groups: (0..GROUPS.min(MARKS)).map(|_| AtomicU64::new(0)).collect(),
         }
     }
 }
 
 impl SeqlockTable {
-    /// The number of a lock key's mark.
+    /// The number of a lock key's mark. Stores tell each other its [group](Self::held), so the hash is part of the format.
     pub fn of(lock_key: &[u8]) -> u16 {
-        (FixedState::with_seed(0).hash_one(lock_key) as usize % MARKS) as u16
+        (xxh3_64(lock_key) as usize % MARKS) as u16
     }
 
     /// The numbers of all marks, for a batch that may write to any lock key.
@@ -123,6 +127,18 @@ impl SeqlockTable {
         self.holds.load(Ordering::Acquire) & HELD_BITS != 0
     }
 
+    /// A bit for each group of marks of which one is held.
+    pub(crate) fn held(&self) -> u64 {
+        let groups = self.held_groups.iter().rev();
+        groups.fold(0, |bits, it| {
+            bits << 1 | u64::from(it.load(Ordering::Acquire) > 0)
+        })
+    }
+
+    fn held_group(&self, mark: u16) -> &AtomicU64 {
+        &self.held_groups[usize::from(mark) % GROUPS]
+    }
+
     fn load(&self, mark: u16) -> u64 {
         self.marks[usize::from(mark)].state.load(Ordering::Acquire)
     }
@@ -140,6 +156,7 @@ impl SeqlockWriteGuard {
         let marks = marks.clone();
         marks.holds.fetch_add(BEGUN | HELD, Ordering::Relaxed);
         for mark in &of {
+            marks.held_group(*mark).fetch_add(1, Ordering::Relaxed);
             marks.marks[usize::from(*mark)]
                 .state
                 .fetch_add(BEGUN | HELD, Ordering::Relaxed);
@@ -152,6 +169,9 @@ impl SeqlockWriteGuard {
 impl Drop for SeqlockWriteGuard {
     fn drop(&mut self) {
         self.marks.end(&self.of, HELD);
+        for mark in &self.of {
+            self.marks.held_group(*mark).fetch_sub(1, Ordering::Release);
+        }
         self.marks.holds.fetch_sub(HELD, Ordering::Release);
     }
 }
@@ -175,8 +195,10 @@ pub struct ConsistentView<'a> {
     engine: &'a dyn StateEngine,
     marks: &'a SeqlockTable,
     model: &'a dyn Evaluator,
-    /// The range that is read, and its generation when this store led it.
+    /// The range that is read, and its generation when it was found readable.
     led: (&'a SharedRangeState, u64),
+    /// At a follower: the groups of marks that its leader holds.
+    held_by_leader: u64,
     noted: RefCell<SeqlockReadSet>,
     /// [`SeqlockTable::changes`] when everything was last found unchanged; `None` = not yet.
     changes: Cell<Option<u64>>,
@@ -200,11 +222,20 @@ impl<'a> ConsistentView<'a> {
             marks,
             model,
             led,
+            held_by_leader: 0,
             noted: RefCell::default(),
             changes: Cell::new(None),
             snapshot: OnceCell::new(),
             needs_snapshot: Cell::new(false),
             has_scanned: Cell::new(false),
+        }
+    }
+
+    /// The same view at a follower, whose leader holds these [groups](SeqlockTable::held) of marks.
+    pub fn without(self, held_by_leader: u64) -> Self {
+        ConsistentView {
+            held_by_leader,
+            ..self
         }
     }
 
@@ -250,7 +281,7 @@ impl<'a> ConsistentView<'a> {
         let before = self.marks.holds.load(Ordering::Acquire);
         let snapshot = self.engine.snapshot();
         let after = self.marks.holds.load(Ordering::Relaxed);
-        let whole = before == after && before & HELD_BITS == 0;
+        let whole = before == after && before & HELD_BITS == 0 && self.held_by_leader == 0;
         (whole && self.is_led()).then_some(snapshot)
     }
 
@@ -277,7 +308,7 @@ impl<'a> ConsistentView<'a> {
             return true;
         }
         let is = self.marks.load(mark);
-        if is & HELD_BITS != 0 {
+        if is & HELD_BITS != 0 || self.held_by_leader >> (usize::from(mark) % GROUPS) & 1 != 0 {
             give_up();
         }
         if noted.first.is_none() {
@@ -349,7 +380,7 @@ impl View for ConsistentView<'_> {
 
     /// Only the worker knows which lock keys are held.
     fn bypass(&self, _: &[u8], _: &[u8], _: WriteVisitor<'_>) {
-        if self.marks.is_any_held() {
+        if self.marks.is_any_held() || self.held_by_leader != 0 {
             give_up();
         }
     }

@@ -10,6 +10,7 @@ use crate::event::ClockReading;
 use crate::reader::LocalReader;
 use bytes::Bytes;
 use rangekv_model::eval::{give_up, Txn, View, Visitor, WriteVisitor};
+use rangekv_proto::read_index::ReadIndex;
 use rangekv_proto::{EvaluatorId, RangeId};
 use std::cell::Cell;
 
@@ -28,6 +29,8 @@ pub struct PrefetchRequest {
     pub range: RangeId,
     /// The version of the range's bounds.
     pub version: u64,
+    /// The leader's answer, if a follower is to evaluate it.
+    pub leader: Option<ReadIndex>,
     /// The command's model.
     pub evaluator: EvaluatorId,
     /// The command, in the model's encoding.
@@ -83,18 +86,24 @@ impl LocalReader {
         needs_disk: Option<&Cell<bool>>,
     ) {
         let (place, engine) = ((request.range, request.version), &*self.engine);
-        self.at_a_moment(place, request.evaluator, now, |context, model, view, _| {
-            let in_memory = needs_disk.map(|needs_disk| MemoryOnlyView {
-                view,
-                engine,
-                needs_disk,
-            });
-            let mut txn = match &in_memory {
-                Some(view) => Txn::new(view).with_steps(PROBE_STEPS),
-                None => Txn::new(view).with_steps(STEPS),
-            };
-            briefly(|| model.evaluate(context, &request.command, &mut txn))
-        });
+        self.at_a_moment(
+            place,
+            request.leader.as_ref(),
+            request.evaluator,
+            now,
+            |context, model, view, _| {
+                let in_memory = needs_disk.map(|needs_disk| MemoryOnlyView {
+                    view,
+                    engine,
+                    needs_disk,
+                });
+                let mut txn = match &in_memory {
+                    Some(view) => Txn::new(view).with_steps(PROBE_STEPS),
+                    None => Txn::new(view).with_steps(STEPS),
+                };
+                briefly(|| model.evaluate(context, &request.command, &mut txn))
+            },
+        );
     }
 }
 

@@ -3,7 +3,7 @@
 //! A reader notes the range's generation, then reads the state. If the generation is unchanged afterwards
 //! and the lease has not run out, this store led the range when it read, and had applied every
 //! acknowledged write: the result is linearizable. All records of a command belong to one moment, see
-//! [`crate::consistent_read`]. The two halves are two functions, so that a test can pause a thread between them.
+//! [`crate::consistent_read`]. A follower has its leader's [`ReadIndex`] in place of a lease. The two halves are two functions, so that a test can pause a thread between them.
 
 use crate::bugs::{self, Bug};
 use crate::consistent_read::ConsistentView;
@@ -19,6 +19,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, KeyLookupCounts, Txn};
 use rangekv_model::time_budget::used_ns;
 use rangekv_proto::internal::{Reads, ReadsReply};
+use rangekv_proto::read_index::ReadIndex;
 use rangekv_proto::{EvaluatorId, RangeId};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ const READS_NS_MAX: u64 = 10_000_000;
 /// Serves local reads of one store. Cheap to clone, usable from any thread.
 #[derive(Clone)]
 pub struct LocalReader {
-    shared: Arc<StoreShared>,
+    pub(crate) shared: Arc<StoreShared>,
     pub(crate) engine: Arc<dyn StateEngine>,
     pub(crate) evaluators: Evaluators,
     seed: Arc<AtomicU64>,
@@ -43,6 +44,7 @@ pub struct LocalReader {
 pub struct PendingRead {
     cell: Arc<SharedRangeState>,
     generation: u64,
+    needs_lease: bool,
     reply: Bytes,
     lookups: KeyLookupCounts,
     /// See [`ConsistentView::true_since`].
@@ -75,8 +77,22 @@ impl LocalReader {
         command: &Bytes,
         now: ClockReading,
     ) -> Option<PendingRead> {
+        self.begin_with((range, version), None, evaluator, command, now)
+    }
+
+    /// As [`begin`](Self::begin). With an answer of the range's `leader`, it reads at a follower.
+    #[inline]
+    pub fn begin_with(
+        &self,
+        (range, version): (RangeId, u64),
+        leader: Option<&ReadIndex>,
+        evaluator: EvaluatorId,
+        command: &Bytes,
+        now: ClockReading,
+    ) -> Option<PendingRead> {
         let (cell, generation, ((reply, read_only, lookups), true_since)) = self.at_a_moment(
             (range, version),
+            leader,
             evaluator,
             now,
             |context, model, view, cell| {
@@ -87,6 +103,7 @@ impl LocalReader {
         read_only.then_some(PendingRead {
             cell,
             generation,
+            needs_lease: leader.is_none(),
             reply,
             lookups,
             true_since,
@@ -125,11 +142,13 @@ impl LocalReader {
     }
 
     /// Calls `read` with a view of one moment, and again with a snapshot if it was given up for lack of one. Also returns the
-    /// range's cell and generation. `None` if `read` has no result, there is no lease, or the bounds are not of `version`.
+    /// range's cell and generation. `None` if `read` has no result, the bounds are not of `version`, or neither a lease nor the
+    /// `leader` allows the read.
     #[inline]
     pub(crate) fn at_a_moment<T>(
         &self,
         (range, version): (RangeId, u64),
+        leader: Option<&ReadIndex>,
         evaluator: EvaluatorId,
         now: ClockReading,
         read: impl Fn(
@@ -141,12 +160,27 @@ impl LocalReader {
     ) -> Option<(Arc<SharedRangeState>, u64, T)> {
         let cell = self.shared.cell(range)?;
         let generation = cell.generation();
-        if cell.version() != version || now.mono_ns >= cell.lease_until_ns() {
+        let may_read = match leader {
+            None => now.mono_ns < cell.lease_until_ns(),
+            Some(leader) => cell.window.indexes().is_some_and(|(first, last)| {
+                let is_applied = leader.index <= last || bugs::active(Bug::ReadBeforeApply);
+                leader.version == version && first <= leader.index && is_applied
+            }),
+        };
+        if cell.version() != version || !may_read {
             return None;
         }
         let model = &**self.evaluators.get(evaluator)?;
         let route = cell.route()?;
-        let now_ms = self.shared.time_ms(now);
+        // After `ctl recover`, a replica of another term may have other entries with the same indexes.
+        if leader.is_some_and(|it| route.leader.is_none_or(|own| own.term != it.term)) {
+            return None;
+        }
+        // A later time is safe, since only the leader answers for an expired key.
+        let now_ms = self
+            .shared
+            .time_ms(now)
+            .max(leader.map_or(0, |it| it.time_ms));
         let context = EvalContext {
             now_ms,
             // A read creates no versions. Commands that write go to the worker.
@@ -166,6 +200,7 @@ impl LocalReader {
         };
         let led = (&*cell, generation);
         let moment = ConsistentView::new(&*self.engine, &self.shared.marks, model, led);
+        let moment = moment.without(leader.map_or(0, |it| it.held));
         let mut result = read(&context, model, &moment, &cell);
         if result.is_none() && moment.needs_snapshot() {
             result = read(&context, model, &moment.of_snapshot()?, &cell);
@@ -206,10 +241,10 @@ fn evaluate(
 }
 
 impl PendingRead {
-    /// The reply, if the lease covered the whole read.
+    /// The reply, if the lease, or the follower's window, covered the whole read.
     pub fn validate(self, now: ClockReading) -> Option<Bytes> {
-        let valid =
-            self.cell.generation() == self.generation && now.mono_ns < self.cell.lease_until_ns();
+        let valid = self.cell.generation() == self.generation
+            && (!self.needs_lease || now.mono_ns < self.cell.lease_until_ns());
         valid.then(|| {
             self.cell.read_locally(self.lookups);
             self.reply

@@ -33,6 +33,12 @@ pub struct SharedRangeState {
     lease_until_ns: AtomicU64,
     /// A stamp of [`SeqlockTable::changes`] since which this store has led the range without a break, within the same bounds.
     leased_since: AtomicU64,
+    /// The last entry that a reader may have seen.
+    applied: AtomicU64,
+    /// What readers may use while this store follows.
+    pub window: FollowerWindow,
+    /// Reads for which followers have asked this leader, since the start.
+    pub granted_reads: AtomicU64,
     /// `epoch.version`.
     version: AtomicU64,
     route: RwLock<Option<Arc<Route>>>,
@@ -60,6 +66,62 @@ pub struct SharedRangeState {
     pub worker_reads: AtomicU64,
     /// Writes evaluated since the start.
     pub writes: AtomicU64,
+}
+
+/// After a question in vain, so many more reads go straight to the leader than after the last one, up to a limit. Each served read takes one off.
+const SKIPPED_READS: (u64, u64) = (32, 512);
+
+/// The read indexes for which a follower's state can be read (window-is-whole), and whether asking for one has been worth it.
+#[derive(Debug, Default)]
+pub struct FollowerWindow {
+    first: AtomicU64,
+    /// 0 = the window is closed.
+    last: AtomicU64,
+    /// The reads that will not ask, and how many of them the last failure has caused. Threads may overwrite each other's counts.
+    skipped: AtomicU64,
+    penalty: AtomicU64,
+    /// The leader's time in the answer that has last failed.
+    failed_ms: AtomicU64,
+}
+
+impl FollowerWindow {
+    /// Extends the window to an entry that is visible, or opens it there.
+    pub fn open(&self, index: u64) {
+        if self.last.load(Ordering::Relaxed) == 0 {
+            self.first.store(index, Ordering::Relaxed);
+        }
+        self.last.store(index, Ordering::Release);
+    }
+
+    /// The first and the last index. A reader asks for the generation first.
+    pub fn indexes(&self) -> Option<(u64, u64)> {
+        let last = self.last.load(Ordering::Acquire);
+        (last > 0).then(|| (self.first.load(Ordering::Relaxed), last))
+    }
+
+    /// Whether the next read should ask the leader.
+    pub fn is_worth_asking(&self) -> bool {
+        let skipped = self.skipped.load(Ordering::Relaxed);
+        if skipped > 0 {
+            self.skipped.store(skipped - 1, Ordering::Relaxed);
+        }
+        skipped == 0 && self.indexes().is_some()
+    }
+
+    /// Notes whether a read was served with the answer of this time. All reads that fail with one answer count once.
+    pub fn note(&self, is_served: bool, answered_ms: u64) {
+        let (penalty, (step, most)) = (self.penalty.load(Ordering::Relaxed), SKIPPED_READS);
+        if is_served {
+            self.penalty
+                .store(penalty.saturating_sub(1), Ordering::Relaxed);
+        } else if self.failed_ms.swap(answered_ms, Ordering::Relaxed) != answered_ms
+            || answered_ms == 0
+        {
+            let penalty = most.min(penalty + step);
+            self.penalty.store(penalty, Ordering::Relaxed);
+            self.skipped.store(penalty, Ordering::Relaxed);
+        }
+    }
 }
 
 impl SharedRangeState {
@@ -122,10 +184,28 @@ impl SharedRangeState {
         }
     }
 
-    /// Ends the lease: reads that are not yet validated fail.
+    /// See [`set_applied`](Self::set_applied).
+    pub fn applied(&self) -> u64 {
+        self.applied.load(Ordering::Acquire)
+    }
+
+    /// Publishes the index of an entry before its writes are visible (index-covers-all-seen).
+    pub fn set_applied(&self, index: u64) {
+        self.applied.store(index, Ordering::Release);
+    }
+
+    /// Closes a follower's window: its reads that are not yet validated fail. It does nothing to a leader.
+    pub fn close_window(&self) {
+        if self.window.indexes().is_some() {
+            self.clear_lease();
+        }
+    }
+
+    /// Ends the lease, and closes the window: reads that are not yet validated fail.
     pub fn clear_lease(&self) {
         // First, so that no reader sees the new generation with the old lease.
         self.lease_until_ns.store(0, Ordering::Relaxed);
+        self.window.last.store(0, Ordering::Relaxed);
         self.invalidate();
     }
 
@@ -159,10 +239,10 @@ impl SharedRangeState {
         self.samples.wants(number)
     }
 
-    /// All reads since the start, by the worker and on other threads.
+    /// All reads since the start, by the worker, on other threads and at followers.
     pub fn reads(&self) -> u64 {
         let served = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        served(&self.local_reads) + served(&self.worker_reads)
+        served(&self.local_reads) + served(&self.worker_reads) + served(&self.granted_reads)
     }
 
     /// Publishes the other replicas that keep up. That one has caught up counts as a change of the route: somebody may
@@ -296,6 +376,14 @@ impl StoreShared {
             .values()
             .map(|c| c.local_reads.load(Ordering::Relaxed));
         self.past_reads.load(Ordering::Relaxed) + present.sum::<u64>()
+    }
+
+    /// Reads that the present replicas have served, as leaders or followers.
+    pub fn served_reads(&self) -> u64 {
+        let served = |it: &Arc<SharedRangeState>| {
+            it.local_reads.load(Ordering::Relaxed) + it.worker_reads.load(Ordering::Relaxed)
+        };
+        self.cells.read().values().map(served).sum()
     }
 
     /// Keys that reads of this store have found and missed since the start.

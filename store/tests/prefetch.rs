@@ -29,6 +29,7 @@ fn a_prefetch_reads_the_elements_of_its_command_and_writes_nothing() {
         PrefetchRequest {
             range: alone::RANGE,
             version: 1,
+            leader: None,
             evaluator,
             command,
         }

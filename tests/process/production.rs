@@ -38,6 +38,11 @@ fn a_tenant_changes_no_answer_of_its_neighbours() {
 }
 
 #[test]
+fn followers_serve_reads_and_clients_of_replicas_spread() {
+    check("../production/followers.py");
+}
+
+#[test]
 fn searches_see_each_write_through_splits_kills_and_a_restore() {
     check("../production/search.py");
 }

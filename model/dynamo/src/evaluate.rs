@@ -69,6 +69,10 @@ impl Evaluator for DynamoModel {
         }
     }
 
+    fn is_for_followers(&self, _: &Bytes) -> bool {
+        true
+    }
+
     /// Between any two items.
     fn split_key(&self, start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
         let near = match *near.first()? {

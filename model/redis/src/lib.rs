@@ -125,6 +125,10 @@ impl Evaluator for RedisModel {
         command.is_ok_and(|command| scans_keyspace(&command.args))
     }
 
+    fn is_for_followers(&self, _: &Bytes) -> bool {
+        true
+    }
+
     fn may_grow(&self, command: &Bytes) -> bool {
         let command = command_codec::decode_command(command);
         command.is_ok_and(|command| may_grow(&command.args))

@@ -54,6 +54,12 @@ impl Evaluator for SearchModel {
         RedisModel.lock_key(record)
     }
 
+    /// A leader searches its other ranges for the same request, and a follower can't.
+    fn is_for_followers(&self, command: &Bytes) -> bool {
+        (self.closed)() == ClosedDatabases::default()
+            && Request::decode(command.clone()).is_ok_and(|it| it.others.is_empty())
+    }
+
     /// A definition is small, and a full disk must not keep anybody from dropping one.
     fn may_grow(&self, command: &Bytes) -> bool {
         // The task is the first field of a request: tag 1, a varint.

@@ -317,6 +317,7 @@ fn store_info(
         disk_used_bytes: metrics.disk_used_bytes,
         disk_free_bytes: metrics.disk_free_bytes,
         uptime_ms: metrics.uptime_ms,
+        reads: if live { metrics.reads } else { 0 },
         clock_ahead_ms: metrics.clock_ahead_ms,
         failed_checks: metrics.failed_checks.clone(),
         debts: metrics.debts.iter().filter(|_| live).map(debt).collect(),

@@ -581,6 +581,9 @@ pub struct StoreInfo {
     pub disk_free_bytes: u64,
     /// Since its process started; 0 = unknown.
     pub uptime_ms: u64,
+    /// Reads a second that it serves, as a leader or a follower.
+    #[serde(default)]
+    pub reads: u64,
     /// By how much its clock is ahead of the majority's.
     pub clock_ahead_ms: i64,
     /// What the checks have found about it, a sentence each.

@@ -98,6 +98,7 @@ pub struct MembershipState {
     pub caught_up: AtomicBool,
     /// The store builds search indexes.
     pub is_indexing: AtomicBool,
+    served_reads: Mutex<ReadRate>,
     /// The process is about to stop.
     pub stopping: AtomicBool,
     /// The placement driver knows that it is about to stop.
@@ -115,6 +116,25 @@ pub struct MembershipState {
 }
 
 type MetricsByRange = BTreeMap<RangeId, RangeMetrics>;
+
+/// The reads a second that a store serves, over at least a second.
+#[derive(Default)]
+struct ReadRate {
+    /// When the count was last taken, and that count.
+    last: (Duration, u64),
+    rate: u64,
+}
+
+impl ReadRate {
+    fn update(&mut self, now: Duration, count: u64) -> u64 {
+        let elapsed_ms = now.saturating_sub(self.last.0).as_millis() as u64;
+        if elapsed_ms >= 1_000 {
+            self.rate = count.saturating_sub(self.last.1) * 1_000 / elapsed_ms;
+            self.last = (now, count);
+        }
+        self.rate
+    }
+}
 
 /// Metrics of one led range, between heartbeats.
 #[derive(Default)]
@@ -496,6 +516,10 @@ impl Node {
             is_indexing: member.is_indexing.load(Relaxed),
             has_sentinel_clients: member.has_sentinel_clients.load(Relaxed),
             announced_masters: self.announced_masters(),
+            reads: member
+                .served_reads
+                .lock()
+                .update(self.world.uptime(), self.shared.served_reads()),
             ..of_machine
         }
     }

@@ -50,6 +50,8 @@ pub(super) struct CallAttempts {
     pub token: u64,
     /// When an unanswered try counts as lost.
     pub try_until_ms: u64,
+    /// The last send was a question, see [`follower_reads`](super::follower_reads).
+    pub is_asking: bool,
     pub why: Option<RequestError>,
     /// Whether the store of the last send has said that it works on the call.
     pub is_at_work: bool,

@@ -2,6 +2,7 @@
 
 use super::call::RangeCall;
 use rangekv_proto::{RequestError, Route, StoreId, INITIAL_TERM};
+use std::collections::VecDeque;
 use std::hash::Hasher;
 use std::sync::Arc;
 
@@ -19,6 +20,8 @@ pub(super) struct RequestStream {
     pub in_flight: usize,
     /// How many of them are writes whose outcome is being found out.
     pub ambiguous_results: usize,
+    /// The tokens of those that wait for a read index, in order. Some may have ended meanwhile.
+    pub asking: VecDeque<u64>,
     /// The greatest token of a call that the store accepted or may have accepted.
     pub accepted: u64,
     pub refused: Vec<RangeCall>,

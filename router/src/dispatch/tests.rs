@@ -1,7 +1,8 @@
 //! Orders of events that random tests hardly meet.
 
 use super::*;
-use rangekv_proto::{Epoch, EvaluatorId, LeaderHint, Replica, ReplicaId, ReplicaRole};
+use rangekv_proto::read_index::{decode_question, ReadIndex};
+use rangekv_proto::{Epoch, EvaluatorId, LeaderHint, PeerCall, Replica, ReplicaId, ReplicaRole};
 
 /// Loses all requests. The test gives the responses.
 struct Silent;
@@ -218,4 +219,125 @@ fn a_release_is_repeated_until_a_broken_link_is_back() {
     }
     // The leader drops the reservations by itself then.
     assert!((6_000..6_300).contains(&sent_ms), "{sent_ms}");
+}
+
+/// Store 2, which follows. It answers each read but "slow" with its command, and keeps what it sends to the leader.
+#[derive(Default)]
+struct Follower {
+    sent: parking_lot::Mutex<Vec<crate::stores::OutgoingCall>>,
+    responses: parking_lot::Mutex<Vec<(u64, Response)>>,
+}
+
+impl ReplySink for Follower {
+    fn complete(&self, token: u64, response: Response) {
+        self.responses.lock().push((token, response));
+    }
+
+    fn at_work(&self, _: u64) {}
+}
+
+impl StoreSender for Follower {
+    fn local(&self) -> StoreId {
+        StoreId(2)
+    }
+    fn send(&self, _: StoreId, _: Request, _: &Arc<dyn ReplySink>, _: u64) {
+        unreachable!("the batching sender makes calls");
+    }
+    fn call(&self, _: StoreId, call: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
+        self.sent.lock().push((call, sink.clone(), token));
+    }
+    fn read_local(&self, _: RangeId, _: u64, _: EvaluatorId, _: &Bytes) -> Option<Bytes> {
+        None
+    }
+    fn may_read_as_follower(&self, _: RangeId, _: EvaluatorId, _: &Bytes) -> bool {
+        true
+    }
+    fn read_as_follower(
+        &self,
+        range: (RangeId, u64),
+        leader: &ReadIndex,
+        _: EvaluatorId,
+        command: &Bytes,
+    ) -> Option<Bytes> {
+        assert_eq!(leader.index, range.0 .0, "the answer is for another range");
+        Some(command.clone()).filter(|it| it != "slow")
+    }
+    fn local_routes(&self) -> Vec<Route> {
+        Vec::new()
+    }
+}
+
+#[test]
+fn reads_share_a_question_and_go_to_the_leader_in_order() {
+    // The commands of each turn, those that the follower serves, and those that the leader gets. The key of x lies in a second range.
+    for (turns, served, forwarded, questions) in [
+        ("a b x", "a b x", "", 1),
+        ("a|b", "a b", "", 2),
+        ("a slow b x", "a x", "slow b", 1),
+        ("a b write c", "", "a b write c", 0),
+        ("a|write b", "", "a write b", 1),
+    ] {
+        let (cache, follower) = (
+            Arc::new(SharedRouteCache::new()),
+            Arc::new(Follower::default()),
+        );
+        cache.apply_routes([route(2, "a", "x", 1), route(3, "x", "z", 1)]);
+        let stores = crate::outgoing::BatchingSender::new(follower.clone());
+        let mut calls = Dispatcher::new(cache, follower.clone(), RetryPolicy::default());
+        let mut ids = (0..).map(|command| CallId { command, part: 0 });
+        for turn in turns.split('|') {
+            for (word, id) in turn.split(' ').zip(&mut ids) {
+                let call = RangeCall::new(
+                    id,
+                    word.into(),
+                    EvaluatorId::REDIS,
+                    word != "write",
+                    word.into(),
+                    5_000,
+                );
+                calls.start(call, calls.lookup(word.as_bytes()), 0, &stores);
+            }
+            calls.flush(&stores);
+            stores.flush();
+        }
+        let (mut replies, mut commands, mut asked) = (Vec::new(), Vec::new(), 0);
+        while !follower.sent.lock().is_empty() {
+            let (call, sink, token) = follower.sent.lock().remove(0);
+            match call {
+                PeerCall::Range(request) => {
+                    commands.push(request.body.command().unwrap().2.clone())
+                }
+                PeerCall::ReadIndex(question) => {
+                    let index = |(range, _): (RangeId, _)| ReadIndex {
+                        index: range.0,
+                        ..ReadIndex::default()
+                    };
+                    sink.complete(
+                        token,
+                        Ok(decode_question(&question)
+                            .flat_map(|it| index(it).encode())
+                            .collect()),
+                    );
+                    asked += 1;
+                }
+                other => panic!("{other:?}"),
+            }
+            for (token, response) in std::mem::take(&mut *follower.responses.lock()) {
+                replies.extend(
+                    calls
+                        .on_response(token, response, 1, &stores)
+                        .map(|it| it.result.unwrap()),
+                );
+            }
+            calls.flush(&stores);
+            stores.flush();
+            calls.check_invariants();
+        }
+        let found = [replies, commands].map(|it| String::from_utf8(it.join(&b' ')).unwrap());
+        assert_eq!(
+            (found, asked),
+            ([served, forwarded].map(String::from), questions),
+            "{turns}"
+        );
+    }
 }

@@ -96,6 +96,7 @@ impl PrefetchJob {
         let request = PrefetchRequest {
             range: request.range,
             version: request.version,
+            leader: None,
             evaluator,
             command: command.clone(),
         };
@@ -257,6 +258,7 @@ mod tests {
         let cold = PrefetchRequest {
             range: RangeId(7),
             version: 2,
+            leader: None,
             evaluator: rangekv_proto::EvaluatorId::REDIS,
             command: bytes::Bytes::new(),
         };

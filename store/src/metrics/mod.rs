@@ -282,6 +282,10 @@ pub struct Metrics {
     pub old_transactions: Gauge,
     /// Entries applied, on leaders and followers.
     pub entries_applied: Counter,
+    /// Reads that this store's followers have served.
+    pub follower_reads: Counter,
+    /// Reads for which they have asked their leaders in vain.
+    pub follower_reads_forwarded: Counter,
     /// Syncs of the raft log.
     pub syncs: Counter,
     /// Syncs of the raft log that no round waited for.
@@ -440,6 +444,14 @@ impl Metrics {
     /// The raft log.
     fn log(&self) -> Vec<MetricFamily> {
         vec![
+            self.follower_reads.family(
+                "rangekv_follower_reads_total",
+                "Reads that this store's followers have served. They are part of rangekv_local_reads_total.",
+            ),
+            self.follower_reads_forwarded.family(
+                "rangekv_follower_reads_forwarded_total",
+                "Reads that went to the leader after a follower had asked it: the follower lagged, or the read needs the leader.",
+            ),
             self.entries_applied.family(
                 "rangekv_entries_applied_total",
                 "Raft entries applied, as leader and as follower."),

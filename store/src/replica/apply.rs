@@ -85,6 +85,7 @@ impl Replica {
         assert!(to >= from, "term regression {from} → {to}");
         self.end_incomplete_chunks(entry.term);
         self.applied.index = entry.index;
+        self.cell.set_applied(entry.index);
         self.applied.term = entry.term;
         let is_normal = entry.get_entry_type() == EntryType::EntryNormal;
         let data = if is_normal { &entry.data[..] } else { &[] };
@@ -168,14 +169,17 @@ impl Replica {
                 self.remember(ctx, entry.term, &outcomes);
                 let names = ctx.wants_lock_keys();
                 for (key, value) in writes {
+                    let lock_key = ctx.evaluators.lock_key(&key);
+                    round.marks.push(SeqlockTable::of(lock_key));
                     if let Some(lead) = &mut self.lead {
                         self.pending_writes.applied(&key, entry.index);
-                        let lock_key = ctx.evaluators.lock_key(&key);
-                        round.marks.push(SeqlockTable::of(lock_key));
                         if names {
                             let author = lead.authors.of(entry.index, lock_key);
                             round.written.add(lock_key, author);
                         }
+                    } else if key.starts_with(meta::LOCKS_START) {
+                        // window-is-whole
+                        self.cell.close_window();
                     }
                     round.batch.puts.push((key, value));
                 }

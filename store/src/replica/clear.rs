@@ -107,6 +107,7 @@ impl Replica {
         round: &mut RoundOutput<'_>,
     ) {
         self.lower_barrier();
+        self.cell.close_window();
         if self.lead.is_some() && !spans.iter().all(|it| ctx.evaluators.is_garbage(it)) {
             round.marks.extend(SeqlockTable::all());
             // invalidated-or-taken-over

@@ -34,6 +34,8 @@ pub(super) struct ConsistencyCheckState {
     order: Option<(u64, u64)>,
     /// The id of the last order that was carried out.
     rebuilt: Option<u64>,
+    /// An order has come, and no snapshot since.
+    is_wrong: bool,
     /// The replica may have keys in a damaged file.
     is_damaged: bool,
     /// The stores to which it has offered its leadership for that reason, and when it forgets them, monotonic ns.
@@ -41,8 +43,14 @@ pub(super) struct ConsistencyCheckState {
 }
 
 impl ConsistencyCheckState {
+    /// Whether the replica's records may be wrong.
+    pub fn is_suspect(&self) -> bool {
+        self.is_damaged || self.is_wrong
+    }
+
     /// A snapshot was installed.
     pub fn installed(&mut self) {
+        self.is_wrong = false;
         self.rebuilt = self.order.take().map(|(id, _)| id).or(self.rebuilt);
     }
 }
@@ -82,6 +90,8 @@ impl Replica {
             let damage = ctx.engine.damage();
             return damage.is_none_or(|it| it.is_permanent || !it.spans.is_empty());
         }
+        self.check.is_wrong = true;
+        self.cell.close_window();
         let (raft, log) = (&self.raw.raft, &self.raw.raft.raft_log);
         let stored = self.raw.store().entries_after(self.applied.index);
         // A merge counts on a replica that has acknowledged one of its steps, and can't wait for an installation.
@@ -130,6 +140,9 @@ impl Replica {
     pub(crate) fn heed_damage(&mut self, damage: Option<&FileDamage>) -> bool {
         let both = damage.zip(self.descriptor.as_ref());
         self.check.is_damaged = both.is_some_and(|(it, d)| it.may_hit(&meta::spans(d).all()));
+        if self.check.is_damaged {
+            self.cell.close_window();
+        }
         if !self.is_leader() {
             self.check.offered.0.clear();
         }

@@ -695,10 +695,12 @@ impl Replica {
             .map(|(_, reply)| write_outcomes::size_max(reply));
         let mut data = payload::encode_data(self.clock_ms, self.pending_writes.batch(), more.sum());
         named.for_each(|(id, reply)| write_outcomes::put(&mut data, id, reply));
+        let demand = self.lead.as_mut().map(|it| &mut it.follower_demand);
+        let is_wanted = demand.is_some_and(|it| it.wants_commit(&self.cell, ctx.now.mono_ns));
         let propose = |raw: &mut raft::RawNode<_>| {
-            // Followers learn of the commit with the next entry or heartbeat. Telling them at once
-            // would double the messages of a group with few writes.
-            raw.skip_bcast_commit(true);
+            // Followers usually learn of the commit with the next entry or heartbeat. Telling them at once
+            // doubles the messages of a group with few writes.
+            raw.skip_bcast_commit(!is_wanted);
             raw.propose(Vec::new(), data)
         };
         match self.propose(ctx, propose) {

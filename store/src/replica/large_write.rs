@@ -426,6 +426,7 @@ impl Replica {
         collected.outcomes = chunk.outcomes;
         collected.complete = chunk.is_last;
         if chunk.is_last {
+            self.cell.close_window();
             if let Some(large) = self.own_large() {
                 let marks = std::mem::take(&mut large.chunks.marks);
                 large.hold = (!marks.is_empty()).then(|| SeqlockWriteGuard::new(ctx.marks, marks));

@@ -19,6 +19,7 @@ mod consistency_check;
 pub mod copy_mark;
 mod election;
 pub mod evaluate;
+mod follower_reads;
 mod heartbeat;
 pub mod install;
 mod large_write;
@@ -177,6 +178,7 @@ pub struct LeaderState {
     /// Decides which ticks need heartbeats.
     beat: heartbeat::HeartbeatTimer,
     reads_seen: u64,
+    follower_demand: follower_reads::FollowerDemand,
     /// The merge in which this range absorbs its neighbour.
     pub(crate) merge: Option<MergeDriver>,
     /// Remembers writes to watched keys.
@@ -736,6 +738,7 @@ impl Replica {
                     self.pending_writes.is_empty() && self.pending.is_empty(),
                     "a new leader starts from nothing"
                 );
+                self.cell.close_window();
                 self.lead = Some(LeaderState {
                     term: is.1,
                     active_ns: now.mono_ns,

@@ -179,6 +179,7 @@ impl Replica {
         self.last_contact_ns = now.mono_ns;
         self.outcomes.rest();
         self.sleep.quiesced = true;
+        self.cell.close_window();
         true
     }
 

@@ -12,6 +12,7 @@
 
 use super::{ReadIndexRound, Replica, ReplicaContext, WaitingRead};
 use raft::ReadState;
+use std::sync::atomic::Ordering::Relaxed;
 
 impl Replica {
     /// Starts a ReadIndex round if reads wait for one, or if the lease needs renewal.
@@ -36,8 +37,7 @@ impl Replica {
         for round in &mut lead.rounds {
             round.late = round.index.is_none() && now > round.sent_ns + ctx.config.election_ns();
         }
-        let served = &self.cell.local_reads;
-        let served = served.load(std::sync::atomic::Ordering::Relaxed);
+        let served = self.cell.local_reads.load(Relaxed) + self.cell.granted_reads.load(Relaxed);
         if served != lead.reads_seen {
             lead.reads_seen = served;
             lead.active_ns = now;

@@ -87,7 +87,7 @@ pub(super) struct SyncWaiters {
 pub struct RoundOutput<'a> {
     /// Writes to the state engine, applied indexes included.
     pub batch: WriteBatch,
-    /// Marks of the lock keys that the batch writes to, in ranges that this store leads.
+    /// Marks of the lock keys that the batch writes to.
     pub marks: Vec<u16>,
     /// These lock keys, if somebody wants to know them.
     pub written: WrittenKeys,
@@ -394,6 +394,7 @@ impl Replica {
         store.before_chunks = before_chunks;
         store.snapshots_allowed = true;
         self.begin_to_serve(ctx);
+        self.open_window();
     }
 
     /// Wraps raft messages in envelopes.

@@ -1,7 +1,8 @@
-//! The models of transactions across ranges.
+//! The models of transactions across ranges, and of reads at followers.
 
 mod batch;
 mod commit;
+mod follower_read;
 mod forwarding;
 mod group;
 mod group_waits;

@@ -14,7 +14,8 @@ use rangekv_store::bugs::Bug as StoreBug;
 use std::ops::ControlFlow;
 
 /// The bugs that the node and the simulation itself ask for by name, and the clients that find them.
-const NAMED: [(&str, Clients); 19] = [
+const NAMED: [(&str, Clients); 20] = [
+    ("answer_predates_read", Clients::Plain),
     ("deposed_placement_leader", Clients::Plain),
     ("wiped_founder_founds_again", Clients::Plain),
     ("cut_off_founder_founds", Clients::Plain),

@@ -169,6 +169,8 @@ pub struct Counts {
     pub frames: u64,
     /// Local reads that were answered without the worker.
     pub local_reads: u64,
+    /// Reads that followers have served.
+    pub follower_reads: u64,
     /// Chunks of large values that were sent ahead of their command.
     pub uploaded_chunks: u64,
     /// Strings that were fetched in chunks.

@@ -205,7 +205,10 @@ impl Cluster {
     fn count_call(&mut self, call: &PeerCall) {
         self.counts.calls += u64::from(matches!(
             call,
-            PeerCall::Range(_) | PeerCall::Reads(_) | PeerCall::Sequencer(_)
+            PeerCall::Range(_)
+                | PeerCall::Reads(_)
+                | PeerCall::ReadIndex(_)
+                | PeerCall::Sequencer(_)
         ));
         let PeerCall::Range(request) = call else {
             return;
@@ -269,6 +272,10 @@ impl Cluster {
             PeerCall::Ping => sink.complete(token, Ok(process.node.membership.witness.progress())),
             PeerCall::Reads(request) => {
                 sink.complete(token, snapshot_read::answer(&request, &*process.machine))
+            }
+            PeerCall::ReadIndex(question) => {
+                let answer = process.machine.reader.read_indexes(&question, || clock);
+                sink.complete(token, Ok(answer))
             }
             PeerCall::Sequencer(request) => {
                 process

@@ -272,6 +272,7 @@ impl Cluster {
         let metrics = &process.node.transactions.metrics;
         let counts = &mut self.counts;
         counts.forwarded += metrics.forwarded.load(Ordering::Relaxed);
+        counts.follower_reads += process.machine.shared.metrics.follower_reads.get();
         counts.local_reads += process.machine.gauges.lock().local_reads;
         counts.evicted += process.node.eviction.evicted_here(0);
         counts.fenced += metrics.fenced.load(Ordering::Relaxed);

@@ -118,6 +118,7 @@ fn fixed_seeds() {
             sum(|r| r.counts.local_reads),
             5_000,
         ),
+        ("reads at followers", sum(|r| r.counts.follower_reads), 500),
         (
             "reads that were not valid after all",
             sum(|r| r.counts.invalid_reads),

@@ -64,7 +64,7 @@ pub(super) fn of(
         up,
         counter(
             "rangekv_local_reads_total",
-            "Reads that connections' own threads answered, under the leader's lease. The others \
+            "Reads that connections' own threads answered, at a leader or a follower. The others \
              are in rangekv_worker_reads_total.",
         )
         .with(whole(|it| it.shared.local_reads())),

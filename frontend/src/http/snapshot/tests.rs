@@ -21,6 +21,7 @@ pub fn example() -> StatusSnapshot {
         disk_used_bytes: 1 << 20,
         disk_free_bytes: 1 << 30,
         uptime_ms: 60_000,
+        reads: 0,
         clock_ahead_ms: 0,
         failed_checks: Vec::new(),
         replicas_behind: 0,

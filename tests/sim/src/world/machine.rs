@@ -11,11 +11,13 @@ use rangekv_node::world::{LocalMachine, World};
 use rangekv_pd::store_latency::LatencyMeter;
 use rangekv_proto::internal::Heartbeat;
 use rangekv_proto::internal::{Reads, ReadsReply};
+use rangekv_proto::read_index::ReadIndex;
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId};
 use rangekv_router::stores::StoreSender;
 use rangekv_store::event::Event;
 use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::{PeerLiveness, StoreShared};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +39,8 @@ pub(crate) struct Gauges {
     /// The stores to which its links are up.
     pub connected: Vec<StoreId>,
     pub local_reads: u64,
+    /// The last answer of each range's leader, for a planted bug.
+    read_indexes: BTreeMap<RangeId, ReadIndex>,
     pub is_stuck: bool,
     /// The free space that the store reports; `None` = plenty.
     pub disk_free_bytes: Option<u64>,
@@ -136,6 +140,32 @@ impl StoreSender for SimMachine {
         let reply = read.validate(now)?;
         self.gauges.lock().local_reads += 1;
         Some(reply)
+    }
+
+    fn may_read_as_follower(&self, range: RangeId, model: EvaluatorId, command: &Bytes) -> bool {
+        self.reader.may_read_as_follower(range, model, command)
+    }
+
+    fn read_as_follower(
+        &self,
+        range: (RangeId, u64),
+        leader: &ReadIndex,
+        model: EvaluatorId,
+        command: &Bytes,
+    ) -> Option<Bytes> {
+        let earlier = self.gauges.lock().read_indexes.insert(range.0, *leader);
+        let earlier = earlier.filter(|_| crate::bugs::is_planted("answer_predates_read"));
+        let (leader, now) = (earlier.as_ref().unwrap_or(leader), self.world.now());
+        let read = self
+            .reader
+            .begin_with(range, Some(leader), model, command, now);
+        let reply = read.and_then(|it| it.validate(now));
+        // A run has so many writes that followers would otherwise hardly ever ask.
+        if reply.is_some() || leader.time_ms % 64 == 1 {
+            self.reader
+                .note_follower_read(range.0, leader, reply.is_some());
+        }
+        reply
     }
 
     fn read_ranges(&self, reads: &Reads) -> Option<ReadsReply> {

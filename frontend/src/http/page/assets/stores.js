@@ -16,10 +16,10 @@ export function drawStores(cluster) {
     update(card, cluster, store, total));
 }
 
-/** Requests per second of the ranges that a store leads. */
+/** Per second: the reads that a store serves, and the writes of the ranges that it leads. */
 function load(cluster, store) {
   const led = cluster.ranges.filter((range) => range.leader === store.id);
-  const reads = led.reduce((sum, range) => sum + range.reads, 0);
+  const reads = store.reads;
   const writes = led.reduce((sum, range) => sum + range.writes, 0);
   return { reads, writes, total: reads + writes };
 }

@@ -15,7 +15,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 # A scenario is a script in scenarios/. The first line of its docstring is its summary.
 SCENARIOS = {path.stem: path for path in sorted(HERE.glob("scenarios/*.py"))}
 # These answer --help themselves. The others take no flags.
-WITH_FLAGS = {"applications", "drill", "large", "loopback", "machines", "sharding", "steady"}
+WITH_FLAGS = {"applications", "drill", "followers", "large", "loopback", "machines", "sharding", "steady"}
 
 sys.dont_write_bytecode = True
 sys.path += [str(HERE / "scenarios"), str(HERE / "distance")]

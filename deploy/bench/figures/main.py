@@ -6,7 +6,7 @@ file: charts into docs/figures/, and tables between the marker comments of docs/
 A whole run takes about 10 minutes on two cores. Keep other work off the machine meanwhile. The binaries are $RANGEKV
 and $RANGEKV_RELAY; by default those of the release profile in the target directory.
 
-The sections `applications`, `steady`, `large`, `machines` and `sharding` are long, and the last three need root. So only --only measures them.
+The sections `applications`, `steady`, `followers`, `large`, `machines` and `sharding` are long, and the last four need root. So only --only measures them.
 `./x compare SECTION` keeps the results of such a section in a file that --render takes.
 """
 import argparse

@@ -167,6 +167,7 @@ SECTIONS = {
     "round-trips": RoundTrips(with_delay("trips", "--workloads", "")),
     "steady": OverTime({"rate": "requests per second", "held_keys": "keys held", "disk_mib": "disk of a store, MiB"}),
     "applications": Long(),
+    "followers": Long(),
     "large": Long(),
     "machines": Long(),
     "sharding": Long(),

@@ -37,8 +37,6 @@ const CACHE_BYTES_USUAL_MAX: u64 = 1 << 30;
 
 /// Memtables of the state engine, the one that is written included.
 const MEMTABLES_MAX: u64 = 3;
-/// The write buffer has two memtables, and each may grow to twice its size.
-const WRITE_BUFFERS_MAX: u64 = 4;
 
 /// The bounds, bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +45,6 @@ pub struct MemoryBudgets {
     pub cache: u64,
     /// One memtable; there are up to [`MEMTABLES_MAX`].
     pub memtable: u64,
-    /// One memtable of the write buffer.
-    pub write_buffer: u64,
     /// The raft log of all ranges, as far as it is kept for replicas that lag.
     pub log: u64,
     /// Writes in flight in one range.
@@ -75,7 +71,6 @@ impl MemoryBudgets {
         let budget = MemoryBudgets {
             cache: cache.unwrap_or(usual),
             memtable: share(32, 8, 64),
-            write_buffer: share(512, 1, 4),
             log: share(16, 16, 256),
             pending_writes: share(32, 8, 64),
             requests: share(32, 8, 64),
@@ -101,7 +96,6 @@ impl MemoryBudgets {
     /// The most that everything but the caches holds, as far as one client and one range go.
     fn beside_cache(&self) -> u64 {
         MEMTABLES_MAX * self.memtable
-            + WRITE_BUFFERS_MAX * self.write_buffer
             + self.log
             + self.pending_writes
             + self.requests

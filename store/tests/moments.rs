@@ -35,7 +35,7 @@ const LASTS_AT_MOST: Duration = Duration::from_secs(4);
 
 fn halting_store() -> Store {
     let engine = Arc::new(Halting(MemEngine::new(), std::thread::yield_now));
-    let engine = BufferedEngine::new(engine, MemtableLimits::of(1 << 20), 7, || {});
+    let engine = BufferedEngine::new(engine, MemtableLimits::default(), 7, || {});
     Store::over(
         Arc::new(Halting(engine, std::thread::yield_now)),
         ClusterVersion::CURRENT,

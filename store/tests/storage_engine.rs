@@ -312,7 +312,7 @@ fn a_scan_moves_the_write_buffer_only_for_its_own_keyspace() {
         (0xfe, &[0x41], &[], true),
     ] {
         let (engine, mut batch) = (Arc::new(MemEngine::new()), WriteBatch::default());
-        let buffer = BufferedEngine::new(engine.clone(), MemtableLimits::of(1 << 20), 7, || {});
+        let buffer = BufferedEngine::new(engine.clone(), MemtableLimits::default(), 7, || {});
         batch.put(vec![written, 5], "value");
         buffer.write(&batch);
         let is_found = buffer.first_key(start, end).is_some();

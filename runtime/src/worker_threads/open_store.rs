@@ -85,7 +85,7 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
     let recent = SummaryCache::new(usize::try_from(recent_bytes)?, rand::random());
     let statistics = StatisticsEngine::open(rocks, &RedisModel).with_cache(recent);
     let statistics = Arc::new(statistics.with_memory_index(usize::try_from(expiries_bytes)?));
-    let engine = with_write_buffer(statistics.clone(), usize::try_from(memory.write_buffer)?)?;
+    let engine = with_write_buffer(statistics.clone())?;
     let cached_bytes = (records_bytes, usize::try_from(spans_bytes)?);
     let engine: Arc<dyn StateEngine> =
         Arc::new(CachedEngine::new(engine, cached_bytes, rand::random()));
@@ -155,12 +155,11 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
 /// Puts a write buffer before `engine`, and starts the thread that moves its full memtables. The thread ends with the buffer.
 fn with_write_buffer(
     engine: Arc<StatisticsEngine>,
-    bytes: usize,
 ) -> std::io::Result<Arc<BufferedEngine<StatisticsEngine>>> {
     let (full, memtables) = mpsc::sync_channel(1);
     // If the channel is full, the thread has been called already.
     let on_full = move || _ = full.try_send(());
-    let (bounds, seed) = (MemtableLimits::of(bytes), rand::random());
+    let (bounds, seed) = (MemtableLimits::default(), rand::random());
     let buffer = Arc::new(BufferedEngine::new(engine, bounds, seed, on_full));
     let moved = Arc::downgrade(&buffer);
     let run = move || {

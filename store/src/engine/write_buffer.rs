@@ -46,13 +46,17 @@ pub struct MemtableLimits {
     pub bytes: usize,
 }
 
-impl MemtableLimits {
-    /// The limits for memtables of so many bytes. A wide scan waits up to 10 ms for each MiB.
-    pub fn of(bytes: usize) -> Self {
-        let records = bytes / 256;
-        MemtableLimits { records, bytes }
+impl Default for MemtableLimits {
+    /// A scan waits a few milliseconds for such a memtable.
+    fn default() -> Self {
+        MemtableLimits {
+            records: 4096,
+            bytes: 1 << 20,
+        }
     }
+}
 
+impl MemtableLimits {
     /// How many full memtables so many records and bytes are, rounded down.
     fn memtables_in(&self, records: usize, bytes: usize) -> usize {
         (records / self.records).max(bytes / self.bytes)

@@ -21,7 +21,7 @@ fn buffer() -> Arc<BufferedEngine<impl StateEngine>> {
         operations.fetch_add(1, Ordering::AcqRel);
     };
     let engine = Arc::new(Halting(MemEngine::new(), halt));
-    let buffer = BufferedEngine::new(engine, MemtableLimits::of(1 << 20), 7, || {});
+    let buffer = BufferedEngine::new(engine, MemtableLimits::default(), 7, || {});
     // Uses the locks and atomics that all threads share.
     buffer.write(&batch(0));
     buffer.settle();

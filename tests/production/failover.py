@@ -538,7 +538,8 @@ def check_names(site):
         for name, master in before.items():
             assert client.sentinel_master(name, return_responses=True)["ip"] == master.host
             replicas = client.sentinel_slaves(name)
-            assert {(it["ip"], it["master-host"]) for it in replicas} == {(it.host, master.host) for it in site.nodes if it is not master}
+            expected = [it for it in site.nodes if it not in before.values()] or [it for it in site.nodes if it is not master]
+            assert {(it["ip"], it["master-host"]) for it in replicas} == {(it.host, master.host) for it in expected}
         old = next(it for it in before.values() if it is not sentinel)
         old.stop()
         moved, announced = {name for name in names if before[name] is old}, set()

@@ -125,8 +125,14 @@ impl Evaluator for RedisModel {
         command.is_ok_and(|command| scans_keyspace(&command.args))
     }
 
-    fn is_for_followers(&self, _: &Bytes) -> bool {
-        true
+    /// A script may have to be killed, or may crash its store. Many clients that send it at once must not crash all of them.
+    fn is_for_followers(&self, command: &Bytes) -> bool {
+        let is_script = |spec: &CommandSpec| spec.group == spec::CommandGroup::Scripting;
+        let runs_script = |args: &[Bytes]| match InternalCommand::parse(&args[0]) {
+            Some(InternalCommand::Exec) => exec::has(args, |spec, _| is_script(spec)),
+            _ => spec::lookup(&args[0]).is_some_and(is_script),
+        };
+        command_codec::decode_command(command).is_ok_and(|it| !runs_script(&it.args))
     }
 
     fn may_grow(&self, command: &Bytes) -> bool {

@@ -153,7 +153,7 @@ fn a_store_whose_read_meets_a_damaged_file_mends_itself() {
     cluster.start_all();
     until("a read meets the damage", || {
         let led = try_to_lead_all(&cluster, 2);
-        let mut client = cluster.nodes[0].client();
+        let mut client = cluster.nodes[2].client();
         let is_read = written
             .keys()
             .all(|key| client.call(&[b"GET", key.as_bytes()]).is_ok());

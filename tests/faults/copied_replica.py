@@ -50,7 +50,7 @@ def values(cluster, nodes, key):
     found = []
     for node in nodes:
         lead_all(cluster, node)
-        found.append(cluster.redis().get(key))
+        found.append(cluster.redis(cluster.nodes.index(node)).get(key))
     return found
 
 

@@ -44,6 +44,12 @@ class Cluster(launcher.Cluster):
         for n in range(len(self.nodes)):
             until("the cluster serves", lambda: self.redis(n).exists(*range(16)) == 0)
 
+    def keep_placement(self):
+        """Stops the schedulers that move leaders and bounds. Such a change fails each WATCH."""
+        for switch in "replica-balance", "leader-balance", "hot-leader-spread", "slow-store-relief", "range-split", "range-merge":
+            until(switch, lambda: [self.ask(f"ctl config set {switch} off")])
+        until("no operator runs", lambda: self.ask("ctl operators list") == [])
+
     def redis(self, n=0, db=0):
         return RetryingClient(self.nodes[n].host, self.nodes[n].ports["Redis"], db, socket_timeout=TIME_BUDGET, retry=Retry(NoBackoff(), 0))
 

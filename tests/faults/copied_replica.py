@@ -57,9 +57,7 @@ def values(cluster, nodes, key):
 def check():
     cluster = Cluster("n", 3, "--memory 512MiB", ranges=1)
     n1, n2, n3 = cluster.nodes
-    for switch in "replica-balance", "leader-balance", "hot-leader-spread", "slow-store-relief":
-        until(switch, lambda: [cluster.ask(f"ctl config set {switch} off")])
-    until("no operator runs", lambda: cluster.ask("ctl operators list") == [])
+    cluster.keep_placement()
     right, wrong = b"the balance of the account is 1000", b"the balance of the account is 1001"
     lead_all(cluster, n1)
     cluster.redis().set("a", right)

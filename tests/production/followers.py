@@ -131,6 +131,7 @@ def clients_of_replicas_spread(cluster):
 
 def main():
     cluster = Cluster("n", 3, "--memory 1GiB --zone west", ranges=1)
+    cluster.keep_placement()
     for part in all_apis_read_at_followers, no_read_is_stale, caches_see_these_reads, clients_of_replicas_spread:
         part(cluster)
         print(part.__name__)

@@ -170,6 +170,7 @@ def a_lost_message_ends_its_subscribers(cluster):
 
 def main():
     cluster = RelayedCluster("n", 3, "--memory 1GiB", ranges=1)
+    cluster.keep_placement()
     for part in (watches_and_scripts, garbage_is_no_write, a_waiting_client_hears_of_a_wrong_type, a_cache_keeps_its_bound,
                  a_full_database_refuses_as_redis_does, a_rename_needs_no_room, cursors_are_everywhere_and_each_user_has_a_share,
                  a_lost_message_ends_its_subscribers):

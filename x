@@ -206,6 +206,7 @@ deployment_tools() {
     conda_program kubernetes kubernetes=1.34
     conda_program etcd etcd
     conda_program coredns coredns
+    conda_program prometheus prometheus
     conda_program cni-plugins cni-plugins
 }
 
@@ -695,6 +696,7 @@ compare() {
         setup
         have python3 || install python3
         [ "${1-}" != applications ] || setup_for_peers
+        [ "${1-}" != throwaway ] || conda_program redis redis-server=8.8
         if [ "${1-}" = ranking ]; then
             python3 -c 'import ensurepip, venv' 2>/dev/null || install python3-venv
             python_packages "$CARGO_TARGET_DIR/tantivy" deploy/bench/scenarios/requirements-ranking.txt

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Packs a binary as a tarball and a Debian package, with checksums: dist.sh [--allow-rpath] BINARY OUTDIR
 #
-# Both hold the stripped binary, the systemd unit and its settings, completions, manual pages and licences. Earlier
+# Both hold the stripped binary, the systemd unit with its user and settings, completions, manual pages and licences. Earlier
 # results in OUTDIR are replaced. File times are SOURCE_DATE_EPOCH (default: the day of the release in CHANGELOG.md,
 # or for a version with -dev that of the last release), so the same binary gives the same bytes.
 # Needs binutils, dpkg-dev, python3 and cargo.
@@ -33,7 +33,7 @@ check_portable() {
 # The files that are the same in the tarball and in the package, relative to /usr/local or /usr.
 stage_common() {
     local prefix=$1
-    mkdir -p "$prefix"/{bin,lib/systemd/system} \
+    mkdir -p "$prefix"/{bin,lib/systemd/system,lib/sysusers.d} \
         "$prefix"/share/{bash-completion/completions,doc/rangekv,fish/vendor_completions.d,man}
     strip --remove-section=.comment -o "$prefix/bin/rangekv" "$binary"
     chmod 755 "$prefix/bin/rangekv"
@@ -41,6 +41,7 @@ stage_common() {
     "$binary" completions fish > "$prefix/share/fish/vendor_completions.d/rangekv.fish"
     "$binary" man "$prefix/share/man/man1"
     gzip -9 --no-name "$prefix"/share/man/man1/*
+    install -m 644 "$repository/deploy/systemd/rangekv.sysusers" "$prefix/lib/sysusers.d/rangekv.conf"
     install -m 644 "$repository/CHANGELOG.md" "$prefix/share/doc/rangekv/"
     python3 -B "$repository/deploy/licences.py" > "$prefix/share/doc/rangekv/THIRD-PARTY-LICENSES"
 }
@@ -65,7 +66,7 @@ pack_deb() {
     cp -al "$stage/common" "$root/usr"
     mkdir -p "$root/usr/share/zsh/vendor-completions"
     "$binary" completions zsh > "$root/usr/share/zsh/vendor-completions/_rangekv"
-    sed 's|^ExecStart=/usr/local/bin/|ExecStart=/usr/bin/|' "$repository/deploy/systemd/rangekv.service" \
+    sed 's|=/usr/local/bin/|=/usr/bin/|' "$repository/deploy/systemd/rangekv.service" \
         > "$root/usr/lib/systemd/system/rangekv.service"
     install -m 644 "$repository/deploy/systemd/rangekv.toml" "$root/etc/rangekv/"
     install -m 644 "$repository/deploy/debian/copyright" "$root/usr/share/doc/rangekv/"

@@ -4,8 +4,10 @@ import os
 import re
 import subprocess
 import time
+import zlib
+from pathlib import Path
 
-PACKAGES = "systemd,dbus,python3,openssh-server"
+PACKAGES = "systemd,libnss-systemd,dbus,python3,openssh-server,curl,openssl,e2fsprogs"
 # systemd gets the container's own control group and network settings. The other kernel settings stay read-only.
 BOOT = ("umount -R /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && mount --make-rshared / && "
         "mount --bind /proc/sys/net /proc/sys/net && mount -o remount,bind,rw /proc/sys/net && exec /lib/systemd/systemd")
@@ -27,7 +29,7 @@ def until(what, condition):
 def image(scratch):
     """Makes the image once, and keeps it. It has this machine's distribution, whose libraries the package depends on."""
     suite = run("sh", "-c", ". /etc/os-release && echo $VERSION_CODENAME")
-    tag = f"rangekv-ansible-host:{suite}"
+    tag = f"rangekv-ansible-host:{suite}-{zlib.crc32(PACKAGES.encode()):x}"
     if not run("docker", "images", "--quiet", tag):
         run("eatmydata", "/usr/sbin/debootstrap", "--variant=minbase", f"--include={PACKAGES}", suite, scratch / "image")
         run("tar", "-C", scratch / "image", "--exclude=*.deb", "--exclude=*_Packages", "-cf", scratch / "image.tar", ".")
@@ -63,6 +65,7 @@ class Hosts:
         self.running.add(name)
         run("docker", "run", "--detach", "--name", container, "--hostname", name, "--network", self.network, "--cgroupns=private",
             "--cap-add=SYS_ADMIN", "--cap-add=NET_ADMIN", "--cap-add=SYS_PTRACE", "--security-opt=apparmor=unconfined",
+            *(f"--device={it}" for it in Path("/dev").glob("loop*")), "--device-cgroup-rule=b 7:* rmw",
             "--tmpfs=/run", "--env=container=docker", *(f"--volume={it}:/opt/lib/{n}:ro" for n, it in enumerate(self.libraries)),
             self.image, "sh", "-c", BOOT)
         self.addresses[name] = run("docker", "inspect", "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", container)
@@ -70,6 +73,12 @@ class Hosts:
         until(f"{name} has booted", lambda: self.shell(name, "systemctl is-active multi-user.target || true") == "active")
         # The unit hides home directories, where the build directory may be. So the libraries can't keep their path.
         self.shell(name, "find /opt -mindepth 2 -maxdepth 2 > /etc/ld.so.conf.d/00-build.conf && ldconfig -X")
+
+    def add_disk(self, name, directory):
+        """Mounts a new ext4 file system, with the line that people write into /etc/fstab."""
+        file = "/disk" + directory.replace("/", "-")
+        self.shell(name, f"truncate -s 8G {file} && mkfs.ext4 -q {file} && mkdir -p {directory} && "
+                         f"echo '{file} {directory} ext4 loop,nofail 0 0' >> /etc/fstab && systemctl daemon-reload && mount {directory}")
 
     def destroy(self, name):
         run("docker", "rm", "--force", f"{self.network}-{name}")

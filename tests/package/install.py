@@ -4,7 +4,7 @@
 The package is installed, upgraded, removed and purged. Then the tarball is installed, and its store must find the data
 of the first one. Both are installed by the commands of docs/guides/install.md.
 All of this happens in a chroot (see sandbox.py). systemd does not run there: the test reads the unit
-and starts its command, and stand-ins record what the package's scripts ask of systemd.
+and starts its command, and stand-ins record what the package's scripts ask of systemd. tests/deployment/systemd_drill.py runs the unit itself.
 
 Exits with status 77 and a line `SKIPPED: why` if this machine can't make the chroot.
 """
@@ -34,8 +34,6 @@ VARIABLES = "/etc/rangekv/rangekv.env"
 ADDRESS = "127.0.0.11"
 DATA = "/var/lib/rangekv"
 ENABLED = "/etc/systemd/system/multi-user.target.wants/rangekv.service"
-# The unit has DynamicUser=yes, and systemd takes such users from 61184 to 65519.
-USER = 61184
 RELOAD = "systemctl --system daemon-reload"
 STOP = "deb-systemd-invoke stop rangekv.service"
 
@@ -43,6 +41,7 @@ STOP = "deb-systemd-invoke stop rangekv.service"
 COMMON_FILES = [
     "bin/rangekv",
     "lib/systemd/system/rangekv.service",
+    "lib/sysusers.d/rangekv.conf",
     "share/bash-completion/completions/rangekv",
     "share/doc/rangekv/CHANGELOG.md",
     "share/doc/rangekv/THIRD-PARTY-LICENSES",
@@ -77,6 +76,9 @@ def main():
     root.path(VARIABLES).unlink()
     remove_package(root)
 
+    # The tarball's commands must make the user, too.
+    for name in "passwd", "group", "shadow", "gshadow":
+        root.run("sed", "-i", "/^rangekv:/d", f"/etc/{name}")
     install_tarball(root, tarball)
     edit_settings(root)
     with running_store(root, "/usr/local") as store:
@@ -187,13 +189,14 @@ def running_store(root, prefix):
     for word in shlex.split(unit["ExecStart"]):
         command += shlex.split(environment.get(word[1:], "")) if word.startswith("$") else [word]
     expect(command[0], f"{prefix}/bin/rangekv")
-    for directory in f"/var/lib/{unit['StateDirectory']}", f"/run/{unit['RuntimeDirectory']}":
+    [user] = map(int, re.findall(rf"(?m)^{unit['User']}:x:(\d+):", root.path("/etc/passwd").read_text()))
+    for directory in DATA, f"/run/{unit['RuntimeDirectory']}":
         root.path(directory).mkdir(exist_ok=True)
-        shutil.chown(root.path(directory), USER, USER)
+        shutil.chown(root.path(directory), user, user)
 
     log = root.path("/tmp/store.log")
     with log.open("wb") as file:
-        store = root.start(command, environment, USER, file)
+        store = root.start(command, environment, user, file)
     try:
         yield store
         store.terminate()

@@ -22,7 +22,8 @@ PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # The package's scripts take /run/systemd/system as the sign that systemd runs.
 DIRECTORIES = ["/dev", "/etc", "/proc", "/run/systemd/system", "/tmp", "/usr/bin", "/usr/local", "/var/lib/dpkg/info",
                "/var/lib/dpkg/updates"]
-PROGRAMS = ["cp", "diff", "dpkg", "dpkg-deb", "dpkg-split", "gzip", "mkdir", "rm", "sed", "sh", "sha256sum", "tar"]
+PROGRAMS = ["cp", "diff", "dpkg", "dpkg-deb", "dpkg-split", "gzip", "mkdir", "rm", "sed", "sh", "sha256sum", "systemd-sysusers",
+            "tar"]
 # These only record their arguments. dpkg refuses to run without the last two, but does not call them.
 STAND_INS = ["deb-systemd-invoke", "systemctl", "ldconfig", "start-stop-daemon"]
 UNSHARE = ["unshare", "--mount", "--propagation", "private", "--net", "--pid", "--fork", "--kill-child"]

@@ -26,6 +26,13 @@ fn ansible_installs_changes_and_upgrades_a_cluster() {
     run("ansible_drill.py");
 }
 
+#[test]
+#[ignore = "long tier"]
+fn the_unit_works_with_tls_a_backup_and_a_data_disk() {
+    let _turn = take_turn();
+    run("systemd_drill.py");
+}
+
 /// Runs a script with the binary of the tests as its argument. It must succeed, or print `SKIPPED: why`.
 fn run(script: &str) {
     let output = Command::new(python())

@@ -35,6 +35,8 @@ fn builder() -> tonic_prost_build::Builder {
         // The timeline travels as JSON.
         .message_attribute(".rangekv.backup.Deletion", SERDE)
         .message_attribute(".rangekv.backup.PointId", SERDE)
+        // So does the status.
+        .message_attribute(".rangekv.internal.StoreResources", SERDE)
         // Stores keep these in small files.
         .message_attribute(".rangekv.internal.RunMark", SERDE)
         .boxed(".rangekv.backup.Answer.kind.continuous")

@@ -234,6 +234,8 @@ pub struct KeyLookupCounts {
     pub expired: u32,
     /// Fields of hashes that were removed because they had expired.
     pub expired_fields: u32,
+    /// The Redis database of the first key in `all`.
+    pub database: u8,
 }
 
 /// The reply to a request that has [waited](KeyWaitRequest::Wait), if a lock key was written. It does not say what is there now.

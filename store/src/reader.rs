@@ -100,7 +100,12 @@ impl LocalReader {
                 Some((done, view.true_since()))
             },
         )?;
-        read_only.then_some(PendingRead {
+        if !read_only {
+            return None;
+        }
+        // The few reads that fail their validation count again when they are repeated.
+        self.shared.metrics.lookups.by_database.count(lookups);
+        Some(PendingRead {
             cell,
             generation,
             needs_lease: leader.is_none(),

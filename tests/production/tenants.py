@@ -45,6 +45,10 @@ def load(cluster):
     until("the items are counted", lambda: any(it["keys"] >= 10 and it["answered"]["requests"] >= 10 for it in listed(cluster)["tables"].values()))
     cache = listed(cluster)["databases"]["3"]
     assert cache["bytes"] > 6000 and cache["answered"]["requests"] >= 6 and cache["answered"]["errors"] >= 3 and cache["p99_us"], cache
+    for key in "0:0", "1:1", "2:2", "absent":
+        cluster.redis(0, 3).get(key)
+    cache = listed(cluster)["databases"]["3"]
+    assert cache["hits"] >= 3 and cache["misses"] >= 1, cache
     assert json.loads(get(cluster, "/databases"))["databases"]["3"]["name"] == "cache"
     assert "allkeys-lru" in rangekv("ctl database list", RANGEKV_ENDPOINTS=cluster.endpoints)
     for label in 'database="3"', 'table="orders"':

@@ -125,6 +125,7 @@ impl CommandCall<'_, '_> {
             all: u32::from(!self.writes),
             missed: u32::from(!self.writes && value.is_none()),
             expired: u32::from(expired),
+            database: self.db.number,
             ..KeyLookupCounts::default()
         });
         value

@@ -100,6 +100,7 @@ pub(super) fn evaluate(context: &EvalContext<'_>, encoded: &[u8], txn: &Txn<'_>)
         txn.count(KeyLookupCounts {
             all: 1,
             missed,
+            database: db.number,
             ..KeyLookupCounts::default()
         });
         Some(reply)

@@ -425,6 +425,7 @@ impl<'a> Txn<'a> {
             missed: so_far.missed.wrapping_add(more.missed),
             expired: so_far.expired.wrapping_add(more.expired),
             expired_fields: so_far.expired_fields.wrapping_add(more.expired_fields),
+            database: if so_far.all == 0 { more } else { so_far }.database,
         });
     }
 

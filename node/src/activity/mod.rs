@@ -50,6 +50,8 @@ struct ActivityWindow {
     columns: VecDeque<LoadInterval>,
     /// By lock key. Its periods are the columns.
     keys: LastMinuteSums<Bytes, KeyLoad>,
+    /// The hits and misses of each database since the start, at the ends of the last seven columns. The latest is first.
+    lookups: VecDeque<BTreeMap<u8, [u64; 2]>>,
     /// This store's replicas at the last check.
     ranges: BTreeMap<RangeId, RangeDescriptor>,
 }
@@ -145,11 +147,30 @@ impl StoreActivity {
             recent.columns.pop_front();
         }
         recent.keys.turn();
+        recent.lookups.push_front(self.lookups(node, true));
+        recent.lookups.truncate(7);
         self.tables.turn();
         if let Some(frontend) = self.redis_frontend.get().and_then(Weak::upgrade) {
             frontend.databases.turn();
         }
         true
+    }
+
+    /// The keys that this store's reads have found and missed in each database: in the last 60 to 70 seconds, or `since_start`.
+    pub fn lookups(&self, node: &Node, since_start: bool) -> BTreeMap<u8, [u64; 2]> {
+        let before = (!since_start).then(|| self.recent.lock().lookups.get(6).cloned());
+        let before = before.flatten().unwrap_or_default();
+        let of = |db| {
+            let (now, before) = (
+                node.shared.metrics.lookups.by_database.of(db),
+                before.get(&db),
+            );
+            (db, [0, 1].map(|i| now[i] - before.map_or(0, |it| it[i])))
+        };
+        (0..=node.layout().last())
+            .map(of)
+            .filter(|it| it.1 != [0, 0])
+            .collect()
     }
 
     /// Adds an event that no leader's notes tell of.

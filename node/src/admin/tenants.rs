@@ -49,6 +49,12 @@ pub struct TenantInfo {
     pub policy: String,
     /// Keys that the stores have evicted since they started.
     pub evictions: u64,
+    /// Keys that reads of a database have found, as in `keyspace_hits`.
+    #[serde(default)]
+    pub hits: u64,
+    /// Those that they have not found.
+    #[serde(default)]
+    pub misses: u64,
     /// Its requests.
     pub answered: ResponseStats,
     /// The sum of their latencies.
@@ -93,6 +99,8 @@ impl TenantInfo {
         self.keys += more.keys;
         self.bytes += more.bytes;
         self.evictions += more.evictions;
+        self.hits += more.hits;
+        self.misses += more.misses;
         self.time_us += more.time_us;
         self.answered.add(&more.answered);
     }
@@ -137,6 +145,10 @@ impl TenantReport {
         let layout = node.layout();
         for db in (0..=layout.last()).filter(|db| node.eviction.evicted_here(*db) > 0) {
             all.databases.entry(db.into()).or_default().evictions = node.eviction.evicted_here(db);
+        }
+        for (db, [hits, misses]) in node.activity.lookups(node, since_start) {
+            let it = all.databases.entry(db.into()).or_default();
+            (it.hits, it.misses) = (hits, misses);
         }
         let (statistics, led) = (node.statistics.clone(), node.led_data());
         let with_sizes = node.world.blocking(move || {

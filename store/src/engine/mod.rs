@@ -196,6 +196,11 @@ pub trait StateEngine: View + Send + Sync {
         self.below().map_or(Vec::new(), |it| it.families())
     }
 
+    /// The hits and the misses of the record cache since the start. It never blocks.
+    fn cache_lookups(&self) -> [u64; 2] {
+        self.below().map_or([0, 0], |it| it.cache_lookups())
+    }
+
     /// Approximate bytes of user data in `[start, end)`.
     fn approximate_size(&self, start: &[u8], end: &[u8]) -> u64;
 

@@ -464,6 +464,10 @@ impl<E: StateEngine> StateEngine for CachedEngine<E> {
         families
     }
 
+    fn cache_lookups(&self) -> [u64; 2] {
+        [self.records.hits(), self.records.misses()]
+    }
+
     fn keep_pace(&self) {
         self.remove_cleared();
         self.engine.keep_pace();

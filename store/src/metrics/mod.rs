@@ -7,9 +7,11 @@
 //! [`Metrics::families`] lists every metric with its name, unit and help text, so an exporter needs to
 //! know nothing else. The number of series is fixed: labels are closed enums, and no metric is per range.
 
+mod database_lookups;
 mod family;
 mod instruments;
 
+pub use database_lookups::DatabaseLookups;
 pub use family::{MetricFamily, MetricKind, MetricSample, MetricUnit, SampleValue};
 pub use instruments::{
     Counter, Gauge, Histogram, HistogramSnapshot, Label, LabeledCounters, COUNTS, DURATIONS_NS,
@@ -226,11 +228,14 @@ pub struct LookupCounters {
     pub expired: Counter,
     /// Expired fields of hashes that were removed.
     pub expired_fields: Counter,
+    /// Unlike the fields above, this includes the local reads.
+    pub by_database: DatabaseLookups,
 }
 
 impl LookupCounters {
     /// Adds the lookups of one evaluation.
     pub fn count(&self, lookups: KeyLookupCounts) {
+        self.by_database.count(lookups);
         // Most evaluations write, and have nothing to add.
         for (counter, more) in [
             (&self.found, lookups.all.saturating_sub(lookups.missed)),

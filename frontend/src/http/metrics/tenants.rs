@@ -16,6 +16,8 @@ pub(super) fn of(all: &TenantReport) -> Vec<MetricFamily> {
         counter("rangekv_tenant_errors_total", "Requests that this node has answered with an error, by database or table."),
         counter("rangekv_tenant_evicted_keys_total", "Keys of a database that this store has evicted for maxmemory."),
         gauge("rangekv_tenant_maxmemory_bytes", "A database's own maxmemory; 0 if it has none."),
+        counter("rangekv_tenant_keyspace_hits_total", "Keys of a database that this store's reads have found."),
+        counter("rangekv_tenant_keyspace_misses_total", "Keys of a database that this store's reads have not found."),
     ];
     let mut latency = MetricFamily::new(
         "rangekv_tenant_request_seconds",
@@ -30,7 +32,16 @@ pub(super) fn of(all: &TenantReport) -> Vec<MetricFamily> {
         let labels = [(label, Cow::from(name))];
         let (load, bound) = (&it.answered, it.maxmemory.unwrap_or(0));
         let (requests, errors) = (load.requests, load.errors);
-        let values = [it.keys, it.bytes, requests, errors, it.evictions, bound];
+        let values = [
+            it.keys,
+            it.bytes,
+            requests,
+            errors,
+            it.evictions,
+            bound,
+            it.hits,
+            it.misses,
+        ];
         for (family, value) in sums.iter_mut().zip(values) {
             family.add(labels.clone(), SampleValue::Whole(value));
         }

@@ -29,6 +29,9 @@ pub async fn answer(
         // It starts and stops work without an entry in the audit log.
         caller.require(Role::Store, "ctl NodeJob")?;
     }
+    if let CtlCommand::NodeHealthHistory { .. } = command {
+        caller.require(Role::Store, "ctl NodeHealthHistory")?;
+    }
     if let CtlCommand::NodeChecksum { .. } = command {
         caller.require(Role::Store, "ctl NodeChecksum")?;
     }

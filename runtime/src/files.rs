@@ -8,6 +8,7 @@
 use crossbeam::channel::{bounded, Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
 use rangekv_node::world::DataDirFiles;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,6 +17,33 @@ use std::time::Duration;
 /// How often a caller that waits looks whether the worker is stuck, and how often at most.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLLS_MAX: usize = 50;
+
+/// The data directory of a throwaway node. No file can be made below this path.
+pub const NO_DIRECTORY: &str = "/dev/null";
+
+/// The small files of a throwaway node, by name.
+#[derive(Default)]
+pub struct MemoryFiles(Mutex<BTreeMap<String, Vec<u8>>>);
+
+impl DataDirFiles for MemoryFiles {
+    fn path(&self) -> &Path {
+        Path::new(NO_DIRECTORY)
+    }
+
+    fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.0.lock().get(name).cloned())
+    }
+
+    fn write(&self, name: &str, contents: &[u8]) -> io::Result<()> {
+        self.0.lock().insert(name.into(), contents.into());
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.lock().remove(name);
+        Ok(())
+    }
+}
 
 /// Whether the worker is stuck; `None` = the node is still starting, and waits for its disk.
 type StuckProbe = Box<dyn Fn() -> Option<bool> + Send + Sync>;
@@ -37,6 +65,21 @@ impl FilesWithTimeout {
             abandoned: Mutex::default(),
         }
     }
+}
+
+/// When the raft log or the state in `data_dir` was last written, in ms since the Unix epoch; `None` = they have no files.
+pub fn last_write_ms(data_dir: &Path) -> Option<u64> {
+    let folders = ["log", "state"].map(|it| std::fs::read_dir(data_dir.join(it)));
+    let files = folders.into_iter().flatten().flatten().flatten();
+    let latest = files
+        .filter_map(|it| it.metadata().ok()?.modified().ok())
+        .max()?;
+    Some(
+        latest
+            .duration_since(std::time::UNIX_EPOCH)
+            .ok()?
+            .as_millis() as u64,
+    )
 }
 
 impl DataDirFiles for FilesWithTimeout {

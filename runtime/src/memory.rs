@@ -163,6 +163,12 @@ impl MemoryMonitor {
         })
     }
 
+    /// The bytes that the process uses, and those that it may use; `None` = the system does not say.
+    pub fn used_and_usable(&self) -> [Option<u64>; 2] {
+        let both = [self.used_bytes.load(Ordering::Relaxed), self.usable_bytes];
+        both.map(|it| (1..u64::MAX).contains(&it).then_some(it))
+    }
+
     /// Whether the store refuses clients' requests.
     pub fn is_short(&self) -> bool {
         self.short.load(Ordering::Relaxed)

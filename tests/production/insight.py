@@ -135,6 +135,7 @@ def timeline(cluster):
     answer, files = until("a report with a leader", report)
     assert len(answer["missing"]) == 1 and f"{victim.name[1]}-{victim.name}/error.txt" in files, answer
     assert "zones" in files["status.txt"] and "election-timeout" in files["settings.txt"] and json.loads(files["timeline.json"])["periods"]
+    assert "FACTS" in files["history.txt"] and json.loads(files["history.json"])
     assert "started" in files["1-n1/log.txt"] and "rangekv_evicted_keys_total" in files["1-n1/metrics.txt"]
     assert not any("a secret" in text for text in files.values())
     assert "nowhere/out" in cluster.ask("ctl report nowhere/out", 1)

@@ -132,6 +132,8 @@ Exit status:
 pub enum CtlSubcommand {
     /// Show the health of the cluster and its stores
     Status,
+    /// Show when health checks have failed, and when nodes were down or restarted
+    History,
     /// List, drain, replace and remove stores
     #[command(subcommand)]
     Store(StoreCommand),
@@ -167,7 +169,7 @@ pub enum CtlSubcommand {
     /// Show the state of each scheduler, and the reason why it waits
     Schedulers,
     /// Reset Redis's user `default` if its password is lost. The user may then do everything, and needs
-    /// only the password that a node was started with
+    /// the password in the asked node's file or variable, or else that of another node
     ResetDefaultUser,
     /// Open a standby for clients, at the newest restore point that it can load. Fails if the cluster is
     /// no standby
@@ -196,7 +198,7 @@ pub enum CtlSubcommand {
     Clients,
     /// Show the requests, latencies, errors and events of the last hours
     Timeline,
-    /// Write an archive for a bug report: status, settings, the timeline, and the recent logs and the metrics of all nodes. It has no
+    /// Write an archive for a bug report: status, settings, the history of health, the timeline, and the recent logs and the metrics of all nodes. It has no
     /// secrets and no values
     Report {
         /// The file to write [default: rangekv-report-TIME.tar.gz]
@@ -466,7 +468,7 @@ fn parse_setting(typed: &str) -> Result<(String, String), &'static str> {
     Ok((name.into(), value.into()))
 }
 
-/// Prints a store's identity.
+/// Prints a store's identity. Without an address it is a health check, which also fails if the node reaches no other store.
 #[derive(Args, Debug)]
 pub struct ProbeArgs {
     /// gRPC address of the store [default: the node of this container or of the systemd unit, else
@@ -517,6 +519,7 @@ impl CtlSubcommand {
             Self::Promote { .. } => CtlCommand::Promote,
             Self::HotKeys { largest, .. } => CtlCommand::HotKeys { largest },
             Self::Clients => CtlCommand::Clients,
+            Self::History => CtlCommand::HealthHistory,
             Self::Timeline => CtlCommand::Timeline,
             // It begins with this.
             Self::Report { .. } => CtlCommand::Overview,

@@ -1,5 +1,6 @@
 //! `rangekv ctl hot-keys`, `rangekv ctl clients`, `rangekv ctl database list` and `rangekv ctl timeline`, as tables for people.
 
+use super::health_tables::hit_rate;
 use super::table::{bytes, duration, table};
 use rangekv_backup::time_text;
 use rangekv_node::admin::clients::{ClientGroupStats, ClientLoadReport, SlowCommand};
@@ -139,6 +140,7 @@ pub fn tenants(all: &TenantReport) -> String {
             it.p99_us.map_or("-".into(), micros),
             it.answered.errors.to_string(),
             it.evictions.to_string(),
+            hit_rate(it.hits, it.misses),
         ]
     };
     let databases = all.databases.iter();
@@ -156,9 +158,15 @@ pub fn tenants(all: &TenantReport) -> String {
         "P99",
         "ERRORS",
         "EVICTED",
+        "HITS",
     ];
     let title = "databases and tables, with the requests of the last minute";
-    let tenants = titled(title, header, &[2, 3, 4, 6, 7, 8, 9, 10], rows.into_iter());
+    let tenants = titled(
+        title,
+        header,
+        &[2, 3, 4, 6, 7, 8, 9, 10, 11],
+        rows.into_iter(),
+    );
     let users = all.users.iter().map(|(name, it)| {
         [
             or(name, "(all: names need the role operator)"),

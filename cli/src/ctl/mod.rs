@@ -8,6 +8,7 @@ mod access_keys;
 pub mod args;
 mod check;
 mod client;
+mod health_tables;
 mod load_tables;
 pub mod login;
 mod report;

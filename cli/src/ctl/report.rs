@@ -38,6 +38,14 @@ where
             |json| ("timeline.json".into(), json),
         ),
     ];
+    match ask(CtlCommand::HealthHistory).await {
+        Ok(json) => {
+            let text =
+                table::render(&CtlCommand::HealthHistory, &json, &names).map_err(unexpected)?;
+            files.extend([("history.txt".into(), text), ("history.json".into(), json)]);
+        }
+        Err(why) => files.push(("history.error".into(), why)),
+    }
     let report_of = |store| ask(CtlCommand::NodeReport { store });
     let reports = join_all(stores.iter().map(|it| report_of(it.id))).await;
     let mut missing = Vec::new();

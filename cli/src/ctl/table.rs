@@ -1,6 +1,6 @@
 //! Answers as tables for people.
 
-use super::load_tables;
+use super::{health_tables, load_tables};
 use comfy_table::{presets, CellAlignment, ContentArrangement, Table};
 use rangekv_backup::time_text;
 use rangekv_model_redis::layout::keys;
@@ -34,6 +34,7 @@ pub fn render(
             let ranges = ranges(&all.ranges, names);
             format!("{}\n\n{ranges}", status(&all.status, names))
         }
+        CtlCommand::HealthHistory => health_tables::history(&parse::<Vec<_>>(json)?),
         CtlCommand::Timeline => load_tables::timeline(&parse(json)?),
         CtlCommand::HotKeys { largest } => load_tables::hot_keys(&parse(json)?, *largest),
         CtlCommand::Clients => load_tables::clients(&parse(json)?),
@@ -43,6 +44,7 @@ pub fn render(
         | CtlCommand::NodeCursor { .. }
         | CtlCommand::NodeKeys { .. }
         | CtlCommand::NodeHistory
+        | CtlCommand::NodeHealthHistory { .. }
         | CtlCommand::NodeJob { .. }
         | CtlCommand::NodeChecksum { .. }
         | CtlCommand::NodeColumns { .. } => json.to_owned(),
@@ -103,7 +105,7 @@ pub fn render(
         CtlCommand::DatabaseList => load_tables::tenants(&parse(json)?),
         CtlCommand::DatabaseSet { database, .. } => format!("database {database} is configured"),
         CtlCommand::UserSet { user, .. } => format!("the limits of {user} are set, for each node"),
-        CtlCommand::UserResetDefault => "the user default is as in a new cluster".into(),
+        CtlCommand::UserResetDefault => "the user default may do everything, and needs the password in the nodes' files if they have one".into(),
         CtlCommand::Promote => match parse::<PromotionProgress>(json)? {
             PromotionProgress { loss: Some(it), .. } => format!("the cluster is open, but {it}"),
             PromotionProgress { done: true, .. } => "the cluster is open".into(),
@@ -151,7 +153,7 @@ fn status(status: &ClusterStatus, names: &StoreNameMap) -> String {
         status.cluster_version,
         status.ranges,
         status.catalog_version,
-        stores(&status.stores) + &debts(&status.stores)
+        stores(&status.stores) + "\n\n" + &health_tables::resources(status.present_stores()) + &debts(&status.stores)
     )
 }
 
@@ -197,19 +199,27 @@ fn upgrade_state(upgrade: &UpgradeProgress) -> String {
     text
 }
 
-/// The health in a word, and three lines for each check that fails.
+/// The health in a word, four lines for each check that fails, and the last incident.
 fn health(status: &ClusterStatus) -> String {
     let Some(health) = status.health else {
         return "health            not known: this node's release has no checks\n".into();
     };
     let mut text = format!("health            {}\n", health.name());
+    // Only a store that is up, and of a release with runbooks, has resources.
+    let mut serving = status.stores.iter().filter(|it| it.resources.is_some());
+    let server = serving.find(|it| !it.http_address.is_empty());
     for check in &status.checks {
         let severity = check.severity.name().to_uppercase();
         text += &format!("  {severity:<16}{}: {}\n", check.name, check.facts);
         text += &format!("    clients feel  {}\n", check.clients);
         text += &format!("    to mend it    {}\n", check.remedy);
+        let runbook = match server {
+            Some(store) => format!("{}/runbooks/{}", store.http_address, check.name),
+            None => format!("docs/runbooks/{}/{}.md", check.severity.name(), check.name),
+        };
+        text += &format!("    runbook       {runbook}\n");
     }
-    text
+    text + &String::from_iter(status.last_incident.iter().map(health_tables::incident))
 }
 
 /// A line with the stores of each zone; nothing if there are no zones.
@@ -370,6 +380,7 @@ fn store(detail: &StoreDetail, names: &StoreNameMap) -> String {
     let store = std::slice::from_ref(&detail.store);
     let mut text =
         moves(detail.moves) + &catching_up(store) + &failed_checks_of(store) + &stores(store);
+    text += &format!("\n\n{}", health_tables::resources(store.iter()));
     if let Some(progress) = &detail.drain {
         text += &format!("\n\n{}", drain(progress));
     }
@@ -732,6 +743,7 @@ mod tests {
         for line in [
             "health            urgent\n",
             "  URGENT          store-down: n3 is down\n    clients feel  nothing\n    to mend it    start it\n",
+            "    runbook       docs/runbooks/urgent/store-down.md\n",
             "catching up       n4 misses at least 700 log entries, 90.0 s at this pace\n",
             "placement driver  does not answer\n",
             "cluster version   1, held back by store 3 (it has not been heard)\n",

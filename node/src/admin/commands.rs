@@ -5,6 +5,7 @@ use super::tenants::TenantReport;
 use super::wire::{CtlCommand, ManualConfChange, NodeDiagnostics};
 use super::{clients, hot_keys, jobs, ClusterAdmin};
 use crate::consistency::{self, compare};
+use crate::health::recorder;
 use crate::jobs::external;
 use crate::Node;
 use rangekv_proto::hex::unhex;
@@ -29,6 +30,8 @@ pub async fn carry_out(
         Ctl::Status => encode(cluster.status().await),
         Ctl::Overview => encode(cluster.overview().await),
 
+        Ctl::HealthHistory => encode(Ok(recorder::events(node).await)),
+        Ctl::NodeHealthHistory { known } => encode(Ok(node.health.recorder.answer(Some(known)))),
         Ctl::Timeline => encode(Ok(cluster.timeline(0).await)),
         Ctl::HotKeys { largest } => {
             encode(Ok(hot_keys::of_cluster(node, largest, may_read_keys).await))

@@ -121,7 +121,8 @@ pub async fn keep(node: Arc<Node>, answered: impl Fn() -> ResponseStats) {
     }
 }
 
-fn connected(node: &Node) -> Vec<StoreId> {
+/// The other stores to which a link is up.
+pub(crate) fn connected(node: &Node) -> Vec<StoreId> {
     let mut others = node.book.others(node.identity.store_id());
     others.retain(|store| node.machine.is_connected(*store));
     others

@@ -321,6 +321,7 @@ fn store_info(
         clock_ahead_ms: metrics.clock_ahead_ms,
         failed_checks: metrics.failed_checks.clone(),
         debts: metrics.debts.iter().filter(|_| live).map(debt).collect(),
+        resources: metrics.resources.clone().filter(|_| live),
         replicas_behind: 0,
         catching_up: None,
         removed_ms_ago: (StoreState::of(record) == StoreState::Removed)

@@ -9,6 +9,8 @@
 //! written in hex.
 
 use super::upgrade::UpgradeProgress;
+use crate::health::history::HealthEvent;
+use crate::health::recorder::HistoryExchange;
 use crate::health::{FailingCheck, Severity};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +18,7 @@ pub use rangekv_pd::catch_up::CatchUpProgress;
 pub use rangekv_pd::move_progress::MoveProgress;
 pub use rangekv_pd::operator::ManualConfChange;
 pub use rangekv_pd::version::UpgradeBlocker;
+pub use rangekv_proto::internal::StoreResources;
 
 /// Metadata of an UNAVAILABLE: where the placement driver's leader is.
 pub const LEADER_HINT: &str = "rangekv-leader";
@@ -31,6 +34,10 @@ pub enum CtlCommand {
     Status,
     /// All of the below at once, for the status page. → [`ClusterOverview`]
     Overview,
+    /// The checks that have failed, and the restarts. → `Vec<`[`HealthEvent`]`>`, ongoing ones first, and then the latest.
+    HealthHistory,
+    /// Two nodes merge their copies of that history. → [`HistoryExchange`]
+    NodeHealthHistory { known: HistoryExchange },
     /// The load of the last hours. → [`LoadTimeline`](super::history::LoadTimeline)
     Timeline,
     /// → [`HotKeys`](super::hot_keys::HotKeys)
@@ -226,6 +233,8 @@ impl CtlCommand {
         match self {
             Self::Status
             | Self::Overview
+            | Self::HealthHistory
+            | Self::NodeHealthHistory { .. }
             | Self::Timeline
             | Self::HotKeys { .. }
             | Self::NodeReport { .. }
@@ -354,6 +363,8 @@ pub struct ClusterStatus {
     pub health: Option<Severity>,
     /// The checks that fail, the worst first.
     pub checks: Vec<FailingCheck>,
+    /// The worst urgent or critical event of the last day that is over; `None` = there was none.
+    pub last_incident: Option<HealthEvent>,
     /// The cluster's id, in hex.
     pub cluster: String,
     /// What all nodes understand; new formats are used from their version on.
@@ -602,6 +613,8 @@ pub struct StoreInfo {
     /// Its largest debts, as multiples of their bounds. Empty if it is down, or of release 0.2.0.
     #[serde(default)]
     pub debts: Vec<DebtInfo>,
+    /// `None` = it is down, or it or the placement driver's leader is of release 0.2.0.
+    pub resources: Option<StoreResources>,
 }
 
 /// Work that writes have left to the background of a store (`docs/design/flow-control.md`).

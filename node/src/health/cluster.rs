@@ -150,7 +150,7 @@ fn of_store(store: &StoreInfo, facts: &ClusterHealthInput) -> Vec<HealthFinding>
     if !facts.up.contains(&StoreId(store.id)) {
         let mut text = match (&facts.viewer, store.heartbeat_age_ms) {
             (Some(viewer), _) => format!("it is down, or {viewer} is cut off from it"),
-            (None, Some(ms)) => format!("it is down, and was last heard {} ago", duration(ms)),
+            (None, Some(ms)) => format!("it is down{}", last_heard(ms)),
             (None, None) => "it is down".into(),
         };
         // Its findings are out of date, but may say why.
@@ -170,6 +170,11 @@ fn of_store(store: &StoreInfo, facts: &ClusterHealthInput) -> Vec<HealthFinding>
         found.push(CLOCK.of_store(store.id, text));
     }
     found
+}
+
+/// The part of `store-down` that is true only for a moment.
+pub(super) fn last_heard(age_ms: u64) -> String {
+    format!(", and was last heard {} ago", duration(age_ms))
 }
 
 /// What the comparison of replicas has found.

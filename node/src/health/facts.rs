@@ -78,6 +78,13 @@ pub(crate) fn judge_as_leader(
         }
     }
     replace_reports(status, found);
+    add_last_incident(node, status);
+}
+
+fn add_last_incident(node: &Node, status: &mut ClusterStatus) {
+    let history = node.health.recorder.history.lock();
+    let own = || history.last_incident(node.time_ms(), &status.checks);
+    status.last_incident = status.last_incident.take().or_else(own);
 }
 
 /// Adds the findings of the node that is asked. If no leader has judged `status`, the
@@ -91,6 +98,14 @@ pub(crate) fn complete(node: &Node, status: &mut ClusterStatus) {
     let problems = node.eviction.problems().into_iter();
     found.extend(problems.map(|it| OVER_MAXMEMORY.of_cluster(it)));
     show(status, found);
+    add_last_incident(node, status);
+    if let Some(own) = status
+        .stores
+        .iter_mut()
+        .find(|it| it.id == node.identity.store)
+    {
+        own.resources = own.resources.take().or_else(|| node.health.resources());
+    }
 }
 
 fn own_view(node: &Node, status: &ClusterStatus) -> ClusterHealthInput {

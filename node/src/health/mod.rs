@@ -4,6 +4,7 @@
 //! - [`checks`] is the table: each check's name, severity, what clients feel, and what mends it.
 //! - [`monitor`] judges one store, once a second. Its findings travel in heartbeats. `forecast` says when its disk is full.
 //! - `cluster` judges stores, ranges and backups together. It is a pure function of the facts that `facts` gathers.
+//! - [`history`] says which checks have failed when, and [`recorder`] keeps it on every node.
 //!
 //! The placement driver's leader judges. The node that is asked adds its own findings, since its heartbeats may not arrive. If the
 //! leader does not answer, that node judges by its own links and replicas, and says so.
@@ -14,7 +15,9 @@ pub mod checks;
 mod cluster;
 pub(crate) mod facts;
 mod forecast;
+pub mod history;
 pub mod monitor;
+pub mod recorder;
 
 #[cfg(test)]
 mod tests;

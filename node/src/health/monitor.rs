@@ -4,18 +4,21 @@
 
 use super::checks::*;
 use super::forecast::DiskForecast;
+use super::recorder::HealthRecorder;
 use super::{HealthFinding, UNHEARD};
 use crate::flow_control::kinds::RECOUNT;
 use crate::flow_control::Debt;
+use crate::secrets::SecretMismatches;
 use crate::units::{bytes, duration};
 use crate::Node;
 use parking_lot::Mutex;
 use rangekv_pd::leader::DISK_LOW_BYTES;
 use rangekv_pd::state::StoreState;
+use rangekv_proto::internal::StoreResources;
 use rangekv_proto::StoreId;
 use rangekv_router_redis::metrics::LATENCY_BOUNDS_US;
 use rangekv_store::metrics::{Histogram, Refusal};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,6 +60,11 @@ pub struct ProcessMetrics {
     pub damaged_links: Vec<String>,
     /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
     pub certificate_ends_ms: Option<u64>,
+    /// The hosts that it advertises to clients, and for which its certificate is not valid.
+    pub uncertified_hosts: Vec<String>,
+    /// The faults in the directory of `--secure`.
+    pub secure_faults: Vec<String>,
+    pub secrets: SecretMismatches,
     /// Connections of Redis and DynamoDB that were refused.
     pub refused_connections: u64,
     /// A sentence for each quota of connections that is used up.
@@ -69,6 +77,8 @@ pub struct ProcessMetrics {
     pub errors: BTreeMap<&'static str, u64>,
     /// The answers to requests that do not block, in each bucket of [`LATENCY_BOUNDS_US`].
     pub latencies: Vec<u64>,
+    /// The monitor adds the figures of the last minute. `None` = they are not measured.
+    pub resources: Option<StoreResources>,
 }
 
 /// The present findings about this store.
@@ -76,6 +86,9 @@ pub struct ProcessMetrics {
 pub struct StoreHealthFindings {
     measured: Mutex<Vec<HealthFinding>>,
     replacement: Mutex<Option<HealthFinding>>,
+    resources: Mutex<Option<StoreResources>>,
+    /// The past findings about the whole cluster.
+    pub recorder: HealthRecorder,
 }
 
 impl StoreHealthFindings {
@@ -86,6 +99,11 @@ impl StoreHealthFindings {
         findings
     }
 
+    /// The resources that the process uses, as of the last second.
+    pub fn resources(&self) -> Option<StoreResources> {
+        self.resources.lock().clone()
+    }
+
     /// Says how far this store has replaced one with damaged files; `None` = there is nothing to tell.
     pub fn set_replacement(&self, finding: Option<HealthFinding>) {
         *self.replacement.lock() = finding;
@@ -94,9 +112,9 @@ impl StoreHealthFindings {
 
 /// Keeps the node's [`StoreHealthFindings`] up to date, until the process ends. `read` must not block.
 pub async fn watch(node: Arc<Node>, read: impl Fn() -> ProcessMetrics) {
-    let mut monitor = HealthMonitor::default();
+    let (mut monitor, mut totals) = (HealthMonitor::default(), VecDeque::new());
     loop {
-        let sample = HealthSample {
+        let mut sample = HealthSample {
             now_ms: node.world.now_ms(),
             wall_ms: node.world.now().wall_ms,
             is_stuck: node.machine.is_stuck(),
@@ -104,6 +122,9 @@ pub async fn watch(node: Arc<Node>, read: impl Fn() -> ProcessMetrics) {
             counters: HealthCounters::of(&node),
             readings: read(),
         };
+        let resources = sample.readings.resources.take();
+        *node.health.resources.lock() =
+            resources.map(|it| with_last_minute(&node, it, &mut totals));
         let findings = monitor.judge(node.identity.store, sample);
         let before = std::mem::replace(&mut *node.health.measured.lock(), findings.clone());
         let is_new = |it: &&HealthFinding| before.iter().all(|known| known.kind != it.kind);
@@ -115,6 +136,30 @@ pub async fn watch(node: Arc<Node>, read: impl Fn() -> ProcessMetrics) {
             );
         }
         node.world.sleep(EVERY).await;
+    }
+}
+
+/// Adds the syncs and the cache lookups of the last minute. `totals` has their counters of each second.
+fn with_last_minute(
+    node: &Node,
+    gauges: StoreResources,
+    totals: &mut VecDeque<[u64; 4]>,
+) -> StoreResources {
+    let (syncs, [hits, misses]) = (
+        node.shared.metrics.fsync.read(),
+        node.engine.cache_lookups(),
+    );
+    let now = [syncs.sum, syncs.count, hits, misses];
+    totals.push_front(now);
+    totals.truncate(61);
+    let before = totals.get(60).copied().unwrap_or_default();
+    let [sync_ns, syncs, cache_hits, cache_misses] =
+        std::array::from_fn(|i| now[i].saturating_sub(before[i]));
+    StoreResources {
+        sync_us: sync_ns.checked_div(syncs * 1_000),
+        cache_hits,
+        cache_misses,
+        ..gauges
     }
 }
 
@@ -337,6 +382,15 @@ impl HealthMonitor {
         let ending = left_ms.filter(|ms| (1..30 * DAY_MS).contains(ms));
         let ending = ending.map(|ms| format!("its certificate ends in {}", days(ms)));
         self.note(&CERTIFICATE_ENDING, AT_ONCE, ending);
+        let hosts = now.uncertified_hosts.join(", ");
+        let lacks =
+            (!hosts.is_empty()).then(|| format!("its certificate is not valid for {hosts}"));
+        self.note(&CERTIFICATE_LACKS_HOST, AT_ONCE, lacks);
+        // Files are copied one after the other, and nodes start one after the other.
+        let (settled, secrets) = (lasting(3, 0), now.secrets.clone());
+        self.note(&SECURE_FILE_UNUSABLE, settled, now.secure_faults.clone());
+        self.note(&PASSWORD_DIFFERS, settled, secrets.password);
+        self.note(&ACCESS_KEYS_DIFFER, settled, secrets.keys);
     }
 
     fn judge_worker(&mut self, sample: &HealthSample, before: &HealthCounters) {

@@ -42,6 +42,7 @@ pub(super) const STORE_FILES: &[&str] = &[
     "STORES",      // addresses of the cluster's stores, as last heard
     "STORES.copy", // stands in if STORES is damaged
     "RUNS",        // the latest processes of this directory (one-living-run)
+    "HEALTH",      // the copy of the history of health
     "WITNESS",     // the marks of the other stores
     "SHUT_OUT",    // why the other stores have refused this directory
     "FOUNDED",     // where and when the store may have founded its cluster (lone-founder-yields)

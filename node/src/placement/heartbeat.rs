@@ -505,6 +505,7 @@ impl Node {
             replicas: followed,
             failed_checks: findings.iter().map(HealthFinding::report).collect(),
             debts: self.debt_reports(),
+            resources: self.health.resources(),
             uptime_ms: self.world.uptime().as_millis() as u64,
             clock_ahead_ms: self.shared.own_clock_ahead_ms(),
             supports: self.membership.supports.0,

@@ -19,6 +19,17 @@ fn wait_for_status(node: &Node, code: i32, lines: &[&str]) -> String {
     })
 }
 
+/// Waits until the history at `node` has events of all `checks`.
+fn wait_for_history(node: &Node, checks: &[&str]) {
+    until(&format!("the history has {checks:?}"), || {
+        let history = get(node.http, "/health/history").body;
+        let has_all = checks
+            .iter()
+            .all(|it| history.contains(&format!("\"{it}\"")));
+        has_all.then_some(()).ok_or(history)
+    });
+}
+
 fn fails(node: &Node, check: &str) -> bool {
     metric(node.http, "rangekv_health_check", Some(("check", check))) == 1
 }
@@ -48,6 +59,7 @@ fn without_a_majority_the_status_is_critical() {
         "no-majority: 4 of 4 ranges have no majority that n1 can reach: it does not hear n2, n3",
         "clients feel  reads and writes of the keys in these ranges fail",
         "to mend it    start the stores",
+        "/runbooks/no-majority",
     ];
     let n1 = &cluster.nodes[0];
     println!("{}", wait_for_status(n1, 6, &lost));
@@ -61,11 +73,38 @@ fn without_a_majority_the_status_is_critical() {
         fails(n1, "client-errors").then_some(()).ok_or(reply)
     });
 
+    let runbook = get(n1.http, "/runbooks/no-majority");
+    assert!(
+        runbook.body.contains("<h1>no-majority</h1>"),
+        "{}",
+        runbook.body
+    );
+    assert_eq!(get(n1.http, "/runbooks/none").status, 404);
+    wait_for_history(n1, &["no-majority"]);
+
     // After a restart, it knows the others from its disk alone.
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
     wait_for_status(&cluster.nodes[0], 6, &lost);
 
     cluster.start_all();
-    wait_for_status(&cluster.nodes[0], 0, &["health            warning"]);
+    let over = [
+        "health            warning",
+        "last incident     ",
+        "rangekv ctl history",
+    ];
+    wait_for_status(&cluster.nodes[0], 0, &over);
+    // n3 was down during the outage, and gets its record from n1.
+    wait_for_history(
+        &cluster.nodes[2],
+        &["no-majority", "store-down", "node-crashed"],
+    );
+    until("each store reports its resources", || {
+        let stores = get(cluster.nodes[1].http, "/pd/api/v1/stores").body;
+        let version = format!("\"{}\"", env!("CARGO_PKG_VERSION"));
+        // The node that answers names its version, too.
+        (stores.matches(&version).count() == 4)
+            .then_some(())
+            .ok_or(stores)
+    });
 }

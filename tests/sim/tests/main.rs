@@ -17,6 +17,7 @@ use rangekv_sim::measures::consistency::change_records;
 use rangekv_sim::measures::dead_link::kill_link;
 use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::full_disk::fill_disks;
+use rangekv_sim::measures::health_history::record_a_night;
 use rangekv_sim::measures::hung_disk::hang_disk;
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
 use rangekv_sim::measures::maintenance::{replace_store, stop_together};
@@ -598,6 +599,11 @@ fn hold_each_outage(seeds: std::ops::Range<u64>) {
 #[test]
 fn health_checks_say_when_one_failure_is_left() {
     each_seed("lose_one_of_three", lose_one_of_three, 1..2);
+}
+
+#[test]
+fn the_history_of_health_outlasts_outages_and_restarts() {
+    each_seed("record_a_night", record_a_night, 1..2);
 }
 
 #[test]

@@ -7,6 +7,7 @@ pub mod dead_link;
 pub mod failover;
 pub mod full_disk;
 pub mod harmed_disks;
+pub mod health_history;
 pub mod hung_disk;
 pub mod limp;
 pub mod maintenance;

@@ -8,7 +8,7 @@
   any_errors_fatal: true
   roles: [rangekv]
 
-- name: Restart a node if its package or its flags have changed
+- name: Restart a node if its package, its flags or its secrets have changed
   hosts: rangekv
   serial: 1
   become: true

@@ -21,6 +21,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from ansible_hosts import Hosts, run, until
+from packages import Packages
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "acceptance"))
 from pages import ROOT, block, find, replaced
@@ -51,6 +52,9 @@ def main():
 
 def install(site):
     site.add("n1", "n2", "n3")
+    site.hosts.add_disk("n2", "/var/lib/rangekv")
+    # The guide of release 0.2.0 named this place.
+    site.hosts.add_disk("n3", "/var/lib/private/rangekv")
     site.each("mkdir /etc/rangekv && echo DATA_DIR=/srv > /etc/rangekv/rangekv.env")
     site.play(refusal="was written by hand")
     site.each("rm -r /etc/rangekv")
@@ -61,7 +65,35 @@ def install(site):
     assert site.each("grep -c bootstrap /etc/rangekv/rangekv.toml; ls /etc/rangekv/certs | grep key$") == [f"0\nnode.{it}.key" for it in site.nodes]
     assert set(site.each("find /etc/rangekv -type f -perm /o=r")) == {""}
     assert f"AWS_SECRET_ACCESS_KEY={SECRET}\0" in site.hosts.shell("n1", f"cat /proc/{site.processes()[0]}/environ")
+    assert site.each("stat -c %m /var/lib/rangekv/IDENTITY")[1:] == ["/var/lib/rangekv", "/var/lib/private/rangekv"]
     assert site.play() == 0
+
+
+def back_up(site):
+    processes = site.processes()
+    site.play(f"{PLAY} -e rangekv_backup_to=/backups/kv", refusal="do not share /backups/kv")
+    site.lines["n2"] = "rangekv_backup_to=/home/kv"
+    site.play(refusal="keep files below /home")
+    assert site.processes() == processes
+    site.lines["n2"] = "rangekv_backup_to=/backups/kv"
+    site.play()
+    assert [old == new for old, new in zip(processes, site.processes())] == [True, False, True]
+    site.hosts.shell("n2", "rangekv backup verify --from /backups/kv --backup-key /etc/rangekv/certs/backup.key")
+
+    key = site.certs / "backup.key"
+    key.rename(site.folder / "backup.key")
+    site.play(refusal="lacks the key")
+    (site.folder / "backup.key").rename(key)
+    site.hosts.shell("n2", "mount -t tmpfs -o size=4k none /backups/kv && echo > /backups/kv/full")
+    site.play(f"{PLAY} -e rangekv_wait_seconds=20", refusal="has stored no restore point")
+    site.hosts.shell("n2", "umount /backups/kv")
+
+
+def stop_and_start(site):
+    site.type(*block("docs/guides/nodes.md", "state=stopped"))
+    assert set(site.each("systemctl show -P ActiveState -P Result rangekv")) == {"success\ninactive"}
+    site.type(*block("docs/guides/nodes.md", "state=started"))
+    site.play()
 
 
 def renew(site):
@@ -88,11 +120,36 @@ def renew(site):
     site.play(f"{PLAY} -e ansible_host={site.hosts.addresses['n1']}", refusal="has the data of node n1")
 
 
+def change_the_password(site):
+    def accepting(password):
+        def accepts(name):
+            try:
+                return redis.Redis(site.hosts.addresses[name], password=password, ssl=True, ssl_ca_certs=site.certs / "ca.crt").ping()
+            except redis.AuthenticationError:
+                return False
+        return [accepts(name) for name in site.nodes]
+
+    file = site.certs / "redis-password"
+    first = file.read_text().strip()
+    file.write_text("the-second-password\n")
+    site.play()
+    assert (accepting(first), accepting("the-second-password")) == ([False] * 3, [True] * 3)
+    # After a command, the file no longer decides.
+    redis.Redis(site.hosts.addresses["n1"], password="the-second-password", ssl=True, ssl_ca_certs=site.certs / "ca.crt").config_set("requirepass", "the-third-password")
+    until("the check fails", lambda: "password-differs" in site.type(STATUS))
+    site.play(refusal="password-differs")
+    (site.folder / "password.json").write_text('{"rangekv_redis_password": "the-third-password"}')
+    site.play(f"{PLAY} -e @password.json")
+    assert file.read_text() == "the-third-password\n" and site.play() == 0
+
+
 def wrong_flag(site):
-    """It takes one node down, and `can-stop` protects the others."""
-    others = site.processes()[1:]
+    """The check finds most. Any other takes one node down, and `can-stop` protects the rest."""
+    first, *others = site.processes()
     short_timeout = f"{PLAY} -e rangekv_wait_seconds=1"
-    site.play(short_timeout + """ -e '{"rangekv_flags": {"no-such-flag": 1}}'""", refusal="Connection refused")
+    site.play(short_timeout + """ -e '{"rangekv_flags": {"no-such-flag": 1}}'""", refusal="unknown key 'no-such-flag'")
+    assert site.processes()[0] == first and "such" not in site.hosts.shell("n1", "grep -rh '' /etc/rangekv/*.toml")
+    site.play(short_timeout + """ -e '{"rangekv_flags": {"redis-address": "%s:22"}}' --limit n1""" % site.hosts.addresses["n1"], refusal="journalctl")
     site.play(short_timeout + """ -e '{"rangekv_flags": {"redis-threads": 2}}' --limit '!n1'""", refusal="without a majority")
     assert site.processes()[1:] == others
     site.play()
@@ -100,15 +157,15 @@ def wrong_flag(site):
 
 
 def upgrade_and_roll_back(site):
-    for site.package in site.new, site.old:
+    for site.package in site.packages.newer, site.packages.older, site.packages.current:
         before = site.processes()
-        if site.package == site.new:
+        if site.package == site.packages.newer:
             # n1 is done, and n2 has the package but still runs the old program.
             site.interrupt(lambda said: "Write the flags" in "".join(said.split("Install the package")[2:]))
         upgraded = site.processes()[0]
         site.play()
         assert all(old != new for old, new in zip(before, site.processes()))
-        assert site.package == site.old or site.processes()[0] == upgraded
+        assert site.package != site.packages.newer or site.processes()[0] == upgraded
         assert set(site.each("dpkg-query --show --showformat='${Version}' rangekv")) == {run("dpkg-deb", "--field", site.package, "Version")}
         assert set(site.each("readlink /proc/$(systemctl show -P MainPID rangekv)/exe")) == {"/usr/bin/rangekv"}
     site.type(*block("docs/guides/ansible.md", "upgrade finalize"))
@@ -149,26 +206,24 @@ def replace_a_live_and_a_dead_machine(site):
     assert site.play() == 0
 
 
-STEPS = [renew, wrong_flag, upgrade_and_roll_back, wipe_the_founder, grow, replace_a_live_and_a_dead_machine]
+def back_up_to_a_share(site):
+    """The only backup was lost with n2."""
+    site.type(replaced(replaced(STATUS, "ctl", "backup reset"), " status", ""))
+    site.play(f"{PLAY} -e rangekv_backup_to=/share/kv")
+    run(site.binary, "backup", "verify", "--from", site.hosts.share / "kv", "--backup-key", site.certs / "backup.key")
 
 
-def packages(scratch, binary):
-    """The package of `binary`, and the same with a higher version."""
-    run(ROOT / "deploy/dist.sh", "--allow-rpath", binary, scratch)
-    [old], new = scratch.glob("*.deb"), scratch / "new.deb"
-    run("dpkg-deb", "--raw-extract", old, scratch / "new")
-    run("sed", "-i", "/^Version:/s/$/+1/", scratch / "new/DEBIAN/control")
-    run("dpkg-deb", "-Znone", "--build", scratch / "new", new)
-    return old, new
+STEPS = [back_up, renew, change_the_password, stop_and_start, wrong_flag, upgrade_and_roll_back, wipe_the_founder, grow,
+         replace_a_live_and_a_dead_machine, back_up_to_a_share]
 
 
 class Site:
     """The administrator's copy of deploy/ansible."""
 
     def __init__(self, scratch, binary, hosts):
-        self.hosts, self.nodes, self.retired = hosts, [], ""
-        self.old, self.new = packages(scratch, binary)
-        self.package = self.old
+        self.hosts, self.binary, self.nodes, self.retired = hosts, binary, [], ""
+        self.packages, self.lines = Packages(scratch, binary), {}
+        self.package = self.packages.current
         self.folder = shutil.copytree(ROOT / "deploy/ansible", scratch / "site", ignore=shutil.ignore_patterns("certs", "*_vars"))
         self.certs, self.log = self.folder / "certs", scratch / "log"
         (self.folder / "group_vars").mkdir()
@@ -200,7 +255,7 @@ class Site:
         return run("sh", "-c", command.replace("10.0.0.11", self.hosts.addresses["n1"]), **self.options)
 
     def start(self, command):
-        nodes = "".join(f"{name} ansible_host={self.hosts.addresses[name]}\n" for name in self.nodes)
+        nodes = "".join(f"{name} ansible_host={self.hosts.addresses[name]} {self.lines.get(name, '')}\n" for name in self.nodes)
         inventory = re.sub(r"(n\d ansible_host.*\n)+", nodes, find("docs/guides/ansible.md", "[all:vars]").text)
         (self.folder / "inventory.ini").write_text(re.sub(r"[^/]+\.deb", f"../{self.package.name}", inventory) + self.retired)
         print(f"{time.strftime('%X')} {command}")

@@ -46,6 +46,9 @@ class Hosts:
         # The tests' binary loads RocksDB from the build directory.
         rpaths = re.findall(r"\((?:RPATH|RUNPATH)\).*\[(.*)\]", run("readelf", "--dynamic", binary))
         self.libraries = [directory for rpath in rpaths for directory in rpath.split(":")]
+        # All hosts have this directory at /share, as if from a file server.
+        self.share = scratch / "share"
+        self.share.mkdir()
         self.addresses = {}
         self.running = set()
 
@@ -65,7 +68,7 @@ class Hosts:
         self.running.add(name)
         run("docker", "run", "--detach", "--name", container, "--hostname", name, "--network", self.network, "--cgroupns=private",
             "--cap-add=SYS_ADMIN", "--cap-add=NET_ADMIN", "--cap-add=SYS_PTRACE", "--security-opt=apparmor=unconfined",
-            *(f"--device={it}" for it in Path("/dev").glob("loop*")), "--device-cgroup-rule=b 7:* rmw",
+            *(f"--device={it}" for it in Path("/dev").glob("loop*")), "--device-cgroup-rule=b 7:* rmw", f"--volume={self.share}:/share",
             "--tmpfs=/run", "--env=container=docker", *(f"--volume={it}:/opt/lib/{n}:ro" for n, it in enumerate(self.libraries)),
             self.image, "sh", "-c", BOOT)
         self.addresses[name] = run("docker", "inspect", "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", container)

@@ -1,6 +1,8 @@
 # docs/guides/ansible.md explains these, and the variables that only the inventory sets.
 rangekv_flags: {}
 rangekv_environment: {}
+rangekv_backup_to: ""
+rangekv_redis_password: ""
 rangekv_certs: "{{ inventory_dir }}/certs"
 rangekv_program: rangekv
 rangekv_renew: false

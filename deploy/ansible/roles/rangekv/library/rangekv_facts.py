@@ -4,10 +4,12 @@
 cluster      the id of the cluster that the data directory belongs to, or ""
 name         the name of the node that it belongs to, or ""
 authorities  the certificates that the node trusts
+backup_key   the SHA-256 of the key that encrypts its backups, or ""
 running      whether the service has a process
 outdated     whether that process was started with another `revision`, or its program has been replaced since
 """
 
+import hashlib
 import json
 import os
 import re
@@ -31,8 +33,9 @@ def main():
         settings = set(re.findall(r"(?m)^\s*([^#\s].*)", read(path))) - {'data-dir = "/var/lib/rangekv"'}
         if settings and not read(path).startswith("# Ansible"):
             module.fail_json(f"{path} was written by hand. This role does not take over such a node.")
-    # systemd makes the first directory a link to the second when the service starts.
-    identity = read("/var/lib/rangekv/IDENTITY") or read("/var/lib/private/rangekv/IDENTITY")
+    # Release 0.2.0 kept its data in the second directory. If the first is missing, the unit makes it a link to the second.
+    identity = read("/var/lib/rangekv/IDENTITY" if os.path.exists("/var/lib/rangekv") else "/var/lib/private/rangekv/IDENTITY")
+    keys = read("/etc/rangekv/certs/backup.key").split()
     pid = module.run_command("systemctl show --property MainPID --value rangekv", check_rc=True)[1].strip()
     try:
         replaced = os.readlink(f"/proc/{pid}/exe").endswith(" (deleted)")
@@ -43,6 +46,7 @@ def main():
         "cluster": identity and format(json.loads(identity.splitlines()[1])["cluster"], "016x"),
         "name": identity and json.loads(identity.splitlines()[1])["name"],
         "authorities": re.findall("BEGIN CERTIFICATE-+([^-]+)", read("/etc/rangekv/certs/ca.crt")),
+        "backup_key": hashlib.sha256(keys[0].encode()).hexdigest() if keys else "",
         "running": running,
         "outdated": outdated,
     }})

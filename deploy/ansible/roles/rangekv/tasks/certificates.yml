@@ -10,7 +10,25 @@
   register: rangekv_issued
   changed_when: rangekv_issued.stdout != ''
 
-# The unit's DynamicUser takes this user if it exists. systemd's LoadCredential would need a restart for each renewal.
+- name: Write the Redis password
+  ansible.builtin.copy: {dest: "{{ rangekv_certs }}/redis-password", content: "{{ rangekv_redis_password }}\n", mode: "0600"}
+  delegate_to: localhost
+  become: false
+  run_once: true
+  no_log: true
+  when: rangekv_redis_password | string | length > 0
+
+- name: Make the key of the backups
+  ansible.builtin.shell:
+    cmd: umask 077 && openssl rand -hex -out backup.key.new 32 && mv backup.key.new backup.key
+    chdir: "{{ rangekv_certs }}"
+    creates: "{{ rangekv_certs }}/backup.key"
+  delegate_to: localhost
+  become: false
+  run_once: true
+  when: rangekv_backups | selectattr('uses_key') | list | length > 0
+
+# The package would make this user, but comes later. systemd's LoadCredential would need a restart for each renewal.
 - name: Create the user that may read the certificates
   ansible.builtin.user: {name: rangekv, system: true, home: /nonexistent, create_home: false, shell: /usr/sbin/nologin}
   when: not ansible_facts.rangekv.running

@@ -21,6 +21,14 @@
       else "Remove %s from rangekv_flags: the role sets that." % reserved if reserved
       else "" }}
 
+- name: Note each host's backup
+  ansible.builtin.set_fact:
+    rangekv_backup:
+      host: "{{ inventory_hostname }}"
+      target: "{{ rangekv_backup_target }}"
+      directory: "{{ rangekv_backup_directory }}"
+      uses_key: "{{ rangekv_uses_key }}"
+
 - name: Inspect the nodes
   rangekv_facts: {revision: "{{ rangekv_revision }}"}
 
@@ -47,6 +55,15 @@
     - >-
       ansible_facts.rangekv.cluster != (rangekv_recorded_id or rangekv_clusters | select | first)
       or not (trusted | select('in', rangekv_authorities) | list if trusted else rangekv_recorded_id)
+
+- name: Refuse to overwrite the key of existing backups
+  ansible.builtin.fail:
+    msg: >-
+      {{ rangekv_certs }}/backup.key lacks the key with which {{ inventory_hostname }} encrypts backups. Keep that key, from the first
+      line of /etc/rangekv/certs/backup.key there, in a line below the new one.
+  when:
+    - rangekv_uses_key and ansible_facts.rangekv.backup_key != ''
+    - ansible_facts.rangekv.backup_key not in rangekv_backup_keys.split() | map('hash', 'sha256') | list
 
 # The role would replace that node's certificate, and the node could not start again.
 - name: Refuse a host with the data of another node

@@ -23,3 +23,8 @@
       {{ rangekv_ctl }} store can-stop "$node" --dry-run --wait={{ rangekv_wait_seconds }}s || exit
     done
   changed_when: false
+
+- ansible.builtin.import_tasks: secrets.yml
+
+- ansible.builtin.include_tasks: backup.yml
+  when: rangekv_backups | selectattr('target') | list | length > 0

@@ -5,6 +5,8 @@
 - ansible.builtin.include_tasks: start.yml
   when: ansible_facts.rangekv.cluster != '' and not ansible_facts.rangekv.running
 
+- ansible.builtin.import_tasks: directories.yml
+
 - name: List the stores
   ansible.builtin.command: "{{ rangekv_ctl }} --json store list"
   delegate_to: "{{ rangekv_member }}"

@@ -24,6 +24,14 @@ groups:
         annotations:
           summary: "{{ $labels.check }}: the next fault may stop clients or lose data. Run `rangekv ctl status`"
           runbook: "docs/runbooks/urgent/{{ $labels.check }}.md"
+      # The check certificate-ending makes a ticket at 30 days. All nodes' certificates tend to end on the same day, so this one pages.
+      - alert: RangeKVCertificateEnding
+        expr: min by (job, certificate) (rangekv_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "A {{ $labels.certificate }} certificate ends in {{ $value | humanizeDuration }}"
+          runbook: "docs/runbooks/warning/certificate-ending.md"
       # Also for checks of any severity that come and go.
       - alert: RangeKVWarning
         expr: max by (job, check, severity) (avg_over_time(rangekv_health_check[30m])) > 0.5

@@ -165,6 +165,8 @@ class Drill:
         self.cluster, self.copies = ctl("status")["cluster"], 3
         assert [it["zone"] for it in ctl("store list")] == [lab.ZONE] * 3
         self.writer.start()
+        until("a restore point", lambda: ctl("status")["backup"]["newest_ms"])
+        sh(*block("docs/guides/kubernetes.md", "helm test"))
 
     def roll_while_a_pod_is_down(self):
         """The update changes to cert-manager's certificates."""
@@ -221,7 +223,7 @@ class Drill:
         wait_for_log("rangekv-0", f'[\\"{host(3)}:50051\\", \\"{host(4)}:50051\\"]')
         for path in absent:
             os.rename(f"{path}.away", path)
-        wait_for_log("rangekv-0", "asking on")
+        wait_for_log("rangekv-0", "asking again")
         assert not any(map(is_ready, pods())) and not any((it / "IDENTITY").exists() for it in emptied), "a second cluster"
         for n, path in enumerate(emptied):
             [process] = processes(f"/app start --id=rangekv-{n}")

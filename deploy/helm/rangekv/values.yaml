@@ -16,6 +16,7 @@ storage:
   size: 20Gi
   # Empty means the default StorageClass.
   className: ""
+  annotations: {}
 
 # A node sizes its caches and buffers by the memory limit.
 resources:
@@ -38,7 +39,7 @@ backup:
   keySecret: ""
   # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION.
   credentialsSecret: ""
-  # A ReadWriteMany PersistentVolumeClaim, which all pods mount at /backups.
+  # A ReadWriteMany PersistentVolumeClaim, which all pods mount at /backups. The user 65532 must be able to write there.
   claim: ""
 
 # For the Prometheus Operator.
@@ -46,6 +47,18 @@ serviceMonitor:
   enabled: false
   interval: 10s
   labels: {}
+# The alerts of the manual. They need the ServiceMonitor.
+prometheusRule:
+  enabled: false
+  labels: {}
+
+# Admits only the cluster's own pods to port 50051. Each list has peers of a NetworkPolicy, and the defaults mean this namespace.
+networkPolicy:
+  enabled: false
+  # For Redis, DynamoDB and keys over HTTP.
+  clients: [{podSelector: {}}]
+  # For the status page and the metrics.
+  monitors: [{podSelector: {}}]
 
 # Lets `kubectl drain` evict one pod at a time.
 podDisruptionBudget:
@@ -60,6 +73,7 @@ onePodPerMachine: true
 # DoNotSchedule leaves a pod pending rather than fill the zones unevenly.
 zoneSpread: ScheduleAnyway
 nodeSelector: {}
+nodeAffinity: {}
 tolerations: []
 priorityClassName: ""
 
@@ -67,10 +81,17 @@ priorityClassName: ""
 service:
   type: ClusterIP
   annotations: {}
+  loadBalancerSourceRanges: []
 clusterDomain: cluster.local
 
 # An existing ServiceAccount. RangeKV does not call the Kubernetes API.
 serviceAccountName: ""
+# Makes that account, by default with the name of the StatefulSet. Its annotations can give backups a role in the cloud.
+serviceAccount:
+  create: false
+  annotations: {}
+# For all objects and pods.
+commonLabels: {}
 podAnnotations: {}
 podLabels: {}
 podSecurityContext:
@@ -84,3 +105,9 @@ podSecurityContext:
 # Further flags of `rangekv start`, such as --cache=1GiB, and further entries of the container's `env`.
 extraArgs: []
 extraEnv: []
+# Further entries of these lists of the pod and of its container, such as a volume for --dynamo-bucket.
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+extraContainers: []
+initContainers: []

@@ -28,6 +28,34 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ include "rangekv.selector" . }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
+{{- range $key, $value := .Values.commonLabels }}
+{{ quote $key }}: {{ quote $value }}
+{{- end }}
+{{- end }}
+
+{{/* The labels of pods that run `ctl`. The NetworkPolicy admits them, and no Service selects them. */}}
+{{- define "rangekv.adminSelector" -}}
+app.kubernetes.io/name: rangekv-ctl
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "rangekv.adminLabels" -}}
+{{ merge (include "rangekv.adminSelector" . | fromYaml) .Values.podLabels (.Values.commonLabels | default dict) | toJson }}
+{{- end }}
+
+{{/* What a container needs to run `ctl`. */}}
+{{- define "rangekv.adminContainer" -}}
+{{ include "rangekv.container" . }}
+resources:
+  requests: {cpu: 10m, memory: 128Mi}
+  limits: {memory: 128Mi}
+env:
+  - {name: RANGEKV_ENDPOINTS, value: {{ include "rangekv.addresses" . | quote }}}
+{{- if .Values.tls.secret }}
+  - {name: RANGEKV_SECURE, value: /etc/rangekv/certs}
+volumeMounts:
+  - {name: certs, mountPath: /etc/rangekv/certs, readOnly: true}
+{{- end }}
 {{- end }}
 
 {{/* What the pods of the StatefulSet and of the Job have in common. */}}
@@ -35,10 +63,13 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
-{{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
+{{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
 {{- if $value }}
 {{ $field }}: {{ toJson $value }}
 {{- end }}
+{{- end }}
+{{- with .Values.serviceAccountName | default (and (.Values.serviceAccount).create (include "rangekv.name" .)) }}
+serviceAccountName: {{ quote . }}
 {{- end }}
 {{- end }}
 
@@ -50,15 +81,20 @@ securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true,
 {{- end }}
 
 {{/*
-The directory of --secure. The pods share one template, so each gets the certificates of all. The Secrets of cert-manager are listed
+The directory of --secure, with the backup's key. The pods share one template, so each gets the certificates of all. The Secrets of cert-manager are listed
 16 at a time, and are optional, because a change of this list restarts all pods.
 */}}
-{{- define "rangekv.tlsVolume" -}}
-- name: tls
+{{- define "rangekv.certsVolume" -}}
+- name: certs
   projected:
     defaultMode: 288 # 0440
     sources:
-      - secret: {name: {{ quote .Values.tls.secret }}}
+      {{- with .Values.tls.secret }}
+      - secret: {name: {{ quote . }}}
+      {{- end }}
+      {{- with .Values.backup.keySecret }}
+      - secret: {name: {{ quote . }}, items: [{key: key, path: backup.key}]}
+      {{- end }}
       {{- if .Values.tls.certManager.issuerRef }}
       {{- range until (int (mul 16 (div (add .Values.replicas 15) 16))) }}
       {{- $pod := printf "%s-%d" (include "rangekv.name" $) . }}

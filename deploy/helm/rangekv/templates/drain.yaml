@@ -16,7 +16,7 @@ spec:
   backoffLimit: 0
   template:
     metadata:
-      labels: {{ toJson .Values.podLabels }}
+      labels: {{ include "rangekv.adminLabels" . }}
     spec:
       {{- include "rangekv.pod" . | nindent 6 }}
       restartPolicy: Never
@@ -25,20 +25,10 @@ spec:
       containers:
         {{- range $leaving }}
         - name: drain-{{ . }}
-          {{- include "rangekv.container" $ | nindent 10 }}
+          {{- include "rangekv.adminContainer" $ | nindent 10 }}
           command: [/app, ctl, store, drain, {{ $name }}-{{ . }}, --wait=24h, --timeout=1m]
-          resources:
-            requests: {cpu: 10m, memory: 128Mi}
-            limits: {memory: 128Mi}
-          env:
-            - {name: RANGEKV_ENDPOINTS, value: {{ include "rangekv.addresses" $ | quote }}}
-          {{- if $.Values.tls.secret }}
-            - {name: RANGEKV_SECURE, value: /secrets/tls}
-          volumeMounts:
-            - {name: tls, mountPath: /secrets/tls, readOnly: true}
-          {{- end }}
         {{- end }}
       {{- if .Values.tls.secret }}
-      volumes: {{- include "rangekv.tlsVolume" . | nindent 8 }}
+      volumes: {{- include "rangekv.certsVolume" . | nindent 8 }}
       {{- end }}
 {{- end }}

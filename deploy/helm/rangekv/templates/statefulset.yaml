@@ -32,13 +32,18 @@ spec:
     matchLabels: {{- include "rangekv.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{ merge (include "rangekv.selector" . | fromYaml) .Values.podLabels | toJson }}
+      labels: {{ merge (include "rangekv.selector" . | fromYaml) .Values.podLabels (.Values.commonLabels | default dict) | toJson }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "rangekv.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ add .Values.stopWaitSeconds 60 }}
-      {{- if .Values.onePodPerMachine }}
+      {{- if or .Values.onePodPerMachine .Values.nodeAffinity }}
       affinity:
+      {{- end }}
+        {{- with .Values.nodeAffinity }}
+        nodeAffinity: {{ toJson . }}
+        {{- end }}
+      {{- if .Values.onePodPerMachine }}
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
@@ -77,6 +82,9 @@ spec:
             {{- with $backup.credentialsSecret }}
             - secretRef: {name: {{ quote . }}}
             {{- end }}
+            {{- range .Values.extraEnvFrom }}
+            - {{ toJson . }}
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -87,10 +95,10 @@ spec:
             - name: RANGEKV_ENDPOINTS
               value: $(POD_NAME).{{ include "rangekv.domain" . }}:50051
             {{- if .Values.tls.secret }}
-            - {name: RANGEKV_SECURE, value: /secrets/tls}
+            - {name: RANGEKV_SECURE, value: /etc/rangekv/certs}
             {{- end }}
             {{- if $backup.keySecret }}
-            - {name: RANGEKV_BACKUP_KEY, value: /secrets/backup/key}
+            - {name: RANGEKV_BACKUP_KEY, value: /etc/rangekv/certs/backup.key}
             {{- end }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
@@ -118,23 +126,28 @@ spec:
             - {name: data, mountPath: /data}
             - {name: scratch, mountPath: /run/rangekv, subPath: run}
             - {name: scratch, mountPath: /tmp, subPath: tmp}
-            {{- if .Values.tls.secret }}
-            - {name: tls, mountPath: /secrets/tls, readOnly: true}
-            {{- end }}
-            {{- if $backup.keySecret }}
-            - {name: backup-key, mountPath: /secrets/backup, readOnly: true}
+            {{- if or .Values.tls.secret $backup.keySecret }}
+            - {name: certs, mountPath: /etc/rangekv/certs, readOnly: true}
             {{- end }}
             {{- if $backup.claim }}
             - {name: backups, mountPath: /backups}
             {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers: {{ toJson . }}
+      {{- end }}
       volumes:
         - {name: scratch, emptyDir: {}}
-        {{- if .Values.tls.secret }}
-        {{- include "rangekv.tlsVolume" . | nindent 8 }}
+        {{- if or .Values.tls.secret $backup.keySecret }}
+        {{- include "rangekv.certsVolume" . | nindent 8 }}
         {{- end }}
-        {{- with $backup.keySecret }}
-        - name: backup-key
-          secret: {secretName: {{ quote . }}, defaultMode: 288} # 0440
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
         {{- with $backup.claim }}
         - name: backups
@@ -143,7 +156,11 @@ spec:
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
-      metadata: {name: data}
+      metadata:
+        name: data
+        {{- with .Values.storage.annotations }}
+        annotations: {{ toJson . }}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}

@@ -25,7 +25,7 @@ class Drill(Base):
         key, start, create, *checks = block("docs/guides/backup.md", "--backup-keep")
         secret = n1.type(span("docs/guides/backup.md", "openssl rand"))
         for terminal in n1, self.empty, self.standby:
-            terminal.type(AWS, key, f"echo {secret} > $RANGEKV_BACKUP_KEY")
+            terminal.type(AWS, key, "mkdir /etc/rangekv/certs", f"echo {secret} > $RANGEKV_BACKUP_KEY")
         n1.insist("aws s3 mb s3://bucket")
         n1.start(f"{start} --bootstrap")
         n1.type(*block("docs/guides/ctl.md", "export RANGEKV_ENDPOINTS"), "export AWS_ENDPOINT_URL_DYNAMODB=http://10.0.0.11:8000")

@@ -91,8 +91,8 @@ class Drill(Base):
         demo, single = block("docs/guides/tls.md", "demo --secure")
         one.start(demo)
         other.start(single)
-        desk.type(*block("docs/guides/tls.md", "create-ca"), f"cp -rp certs-n1 {n1.home}")
-        n1.start(f"rangekv start {span('docs/guides/tls.md', '--secure certs-n1')} --address 10.0.0.11:50051 --bootstrap")
+        desk.type(*block("docs/guides/tls.md", "create-ca"), f"cp -rp certs-n1 {n1.host.disk}/etc/rangekv/certs")
+        n1.start(f"rangekv start {span('docs/guides/tls.md', '--id n1 --secure')} --address 10.0.0.11:50051 --bootstrap")
         until("the demo serves", lambda: "Ctrl-C" in one.host.logs())
         other.insist("rangekv ctl --secure certs status")
         desk.insist("rangekv ctl --secure certs --endpoints 10.0.0.11:50051 status")
@@ -140,6 +140,7 @@ class Drill(Base):
             *block("docs/guides/cache.md", "maxmemory-policy"),
             *block("docs/guides/load.md", "hot-keys"),
             *block("docs/guides/load.md", "ctl clients"),
+            *block("docs/guides/monitoring.md", "ctl history"),
             *block("docs/guides/monitoring.md", "ctl report"))
 
     def test_G12_redis_cluster_and_grpc(self):
@@ -160,7 +161,7 @@ class Drill(Base):
         self.desk.insist("redis-cli -h 10.0.0.16 GET health", *block("docs/guides/nodes.md", "store drain"))
 
     def test_G14_an_upgrade_under_systemd(self):
-        can_stop, restart, wait = block("docs/guides/upgrade.md", "systemctl restart")
+        _, can_stop, restart, wait = block("docs/guides/upgrade.md", "systemctl restart")
         n1 = self.stores["n1"]
         n1.type(can_stop)
         # Without endpoints, ctl asks the store of its machine.

@@ -8,7 +8,7 @@ import time
 import botocore.exceptions
 from drill import Drill as Base
 from lab import DEPLOY
-from pages import block, replaced, span
+from pages import block
 from typed import REQUEST_MAX, dynamo, grpc, http, redis, settle, type_, until
 
 NODES = 5
@@ -21,16 +21,11 @@ class Drill(Base):
         self.map = ",".join(f"{host.grpc}={host.ip}:6379" for host in self.hosts)
 
     def argv(self, host, bootstrap=False):
-        """The guide's command line for this host, from `/app` on, and a map of Redis addresses."""
-        members, variables, start = block("docs/guides/deploy.md", "MEMBERS=")
-        variables = replaced(variables, "ID=n2 IP=10.0.0.12", f"ID={host.name} IP={host.ip}")
-        flags = span("docs/guides/deploy.md", "--raftBootstrapMembers") if bootstrap else ""
-        line = replaced(start[start.index("/app"):], "/var/lib/$ID", host.data)
-        return [*type_(f"{self.here(members)}; {variables}; printf '%s\\n' {line} {flags}").splitlines(), "--raftRedisMap", self.map]
-
-    def here(self, command):
-        """A command of the guide, with the addresses of the lab."""
-        return replaced(command, "10.0.0.", f"{self.lab.prefix}.")
+        """The command line with the other spellings of the flags (docs/reference/flags.md), which no guide uses."""
+        members = ",".join(f"{it.name}={it.grpc}" for it in self.hosts[:NODES])
+        return ["/app", "--address", host.grpc, "--redisAddress", f"{host.ip}:6379", "--dynamoAddress", f"{host.ip}:8000",
+                "--raftId", host.name, "--raftDataDir", host.data, "--raftRedisMap", self.map,
+                *(["--raftBootstrapMembers", members, "--raftBootstrap"] if bootstrap else [])]
 
     def leader(self, group=None):
         """The leader of a group, once all running nodes agree."""

@@ -94,9 +94,9 @@ class Terminal:
         host, lab = self.host, self.lab
         command = command.replace("10.0.0.", f"{lab.prefix}.").replace("10.1.0.", f"{lab.prefix}.1")
         real = "|".join(re.escape(str(path)) for path in (ROOT, lab.binary, lab.directory))
-        command = re.sub(rf"(?<=[ =:])(?=/(var|etc|data|backups)/)(?!{real})", str(host.disk), command)
+        command = re.sub(rf"(?<=[ =:\x22])(?=/(var|etc|data|backups)/)(?!{real})", str(host.disk), command)
         if lab.kind == "containers":
             command = re.sub(r"\b(rangekv|NEW_IMAGE)(?= /app)", lab.image, command) if "docker run" in command else command
-            command = re.sub(r"(--name |docker (?:stop|rm|logs|exec) (?:-\w (?:\d+ )?)?)\w+", rf"\g<1>{host.container}", command)
+            command = re.sub(r"(--name |docker (?:stop|restart|rm|logs|exec) (?:-\w (?:\d+ )?)?)\w+", rf"\g<1>{host.container}", command)
             command = command.replace("--network host", f"--network {lab.tag} --ip {host.ip} --network-alias {host.name}")
         return command

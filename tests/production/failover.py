@@ -165,7 +165,7 @@ def applications(on_hosts):
         Application("BullMQ", 2, ["worker_options"], *python("BullMQ", "{bull}" if on_hosts else "")),
         Application("phpredis", 3, ["RedisSentinel"], [*PHP, "produce"], [*PHP, "work"]),
         celery("Celery", 4, ["master_name"]),
-        Popping("Sidekiq", 5, ["Sidekiq"], ["ruby", RUBY], ["sidekiq", "--require", RUBY, "--concurrency", "1"],
+        Popping("Sidekiq", 5, ["redis://mymaster/#{DB}"], ["ruby", RUBY], ["sidekiq", "--require", RUBY, "--concurrency", "1"],
                 unread="queue:unread", lost_by_closing=0, number_of=lambda job: job["args"][0]),
     ]
     more = [

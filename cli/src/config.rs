@@ -41,12 +41,13 @@ impl ConfigFile {
         for (key, value) in table.get_ref().iter() {
             let key: &str = key.get_ref();
             let found = command.get_arguments().find_map(|arg| {
-                let names = arg.get_long_and_visible_aliases()?;
+                let mut names = vec![arg.get_long()?];
+                names.extend(arg.get_all_aliases().unwrap_or_default());
                 names
                     .contains(&key)
                     .then(|| (arg, format!("--{}", names[0])))
             });
-            let Some((arg, flag)) = found.filter(|_| !matches!(key, "config" | "help")) else {
+            let Some((arg, flag)) = found.filter(|_| !matches!(key, "config" | "help" | "check")) else {
                 return Err(invalid(format!(
                     "unknown key '{key}'; the keys are the flags of `rangekv {name}`, such as data-dir"
                 )));
@@ -162,7 +163,7 @@ mod tests {
                 "bootstrap = true\njoin = ['a:1', 'b:1']",
                 "--bootstrap --join a:1,b:1",
             ),
-            ("pd", "id = 1\ndata-dir = 'd'", "--id 1 --storage-dir d"),
+            ("pd", "id = 1\nstorage-dir = 'd'", "--id 1 --data-dir d"),
         ] {
             let line = format!("{command} --config FILE");
             let expected = parsed(&format!("{line} {flags}"), "");

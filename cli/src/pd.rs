@@ -2,7 +2,7 @@
 //!
 //! It holds range 1 and no data. With `--peers` it makes a cluster with them, or enters theirs; with
 //! `--join` it enters a running cluster, whose range 1 then moves to its placement nodes. Stores come
-//! with `rangekv start --pd`.
+//! with `rangekv start --join`.
 
 use super::secure::SecureArgs;
 use super::start::{entries, given, hide_env_value, StartOptions};
@@ -36,20 +36,25 @@ pub struct PdArgs {
     #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", value_parser = rangekv_proto::settings::check_zone)]
     pub zone: Option<String>,
 
+    /// Check the flags, the files that they name and this machine's addresses, and exit. It changes nothing, and works beside
+    /// the running node. Run it as the node's user.
+    #[arg(long)]
+    pub check: bool,
+
     /// gRPC address (Raft, admin) to listen on.
     #[arg(
         long,
-        visible_alias = "address",
+        alias = "addr",
         value_name = "HOST:PORT",
         default_value = "127.0.0.1:50051"
     )]
-    pub addr: String,
+    pub address: String,
 
-    /// gRPC address that others are told, host:port or host [default: --addr].
-    #[arg(long, visible_alias = "advertise-address", value_name = "ADDRESS")]
-    pub advertise_addr: Option<String>,
+    /// gRPC address that others are told, host:port or host [default: --address].
+    #[arg(long, alias = "advertise-addr", value_name = "ADDRESS")]
+    pub advertise_address: Option<String>,
 
-    /// Status addresses (--http-port) of all other placement nodes of a new cluster, or of some of
+    /// Status addresses (--http-address) of all other placement nodes of a new cluster, or of some of
     /// a running one: http://pd2:8080,pd3:8080. Without this flag, the node makes a cluster alone.
     #[arg(long, value_name = "HOST:PORT,…")]
     pub peers: Option<String>,
@@ -58,19 +63,23 @@ pub struct PdArgs {
     #[arg(long, value_name = "HOST:PORT,…", conflicts_with = "peers")]
     pub join: Option<String>,
 
-    /// Port of the status page, the JSON API and the metrics, on --addr's host.
-    #[arg(long, value_name = "PORT", default_value_t = 8080)]
-    pub http_port: u16,
+    /// Address of the status page, the JSON API and the metrics [default: port 8080 of --address's host].
+    #[arg(long, value_name = "HOST:PORT")]
+    pub http_address: Option<String>,
+
+    /// The older way to give only the port of `--http-address`.
+    #[arg(long, hide = true, conflicts_with = "http_address")]
+    http_port: Option<u16>,
 
     /// Data directory.
     #[arg(
         long,
-        visible_alias = "data-dir",
+        alias = "storage-dir",
         value_name = "DIR",
         env = "DATA_DIR",
         default_value = "rangekv-pd"
     )]
-    pub storage_dir: PathBuf,
+    pub data_dir: PathBuf,
 
     /// If started by root, give the data directory to this user and run as that user. The image
     /// uses 65532. The flag has no effect unless root starts the node.
@@ -98,9 +107,16 @@ pub struct PdArgs {
 impl PdArgs {
     /// Checks everything that can be checked without touching disk or network.
     pub fn plan(&self) -> Result<StartOptions, UsageError> {
-        let grpc = address::listen("--addr", &self.addr)?;
-        let told = given(&self.advertise_addr);
-        let advertised = address::advertised("--advertise-addr", told, &grpc, "pd1:50051")?;
+        let grpc = address::listen("--address", &self.address)?;
+        let http = match given(&self.http_address) {
+            Some(typed) => address::listen("--http-address", typed)?,
+            None => Address {
+                host: grpc.host.clone(),
+                port: self.http_port.unwrap_or(8080),
+            },
+        };
+        let told = given(&self.advertise_address);
+        let advertised = address::advertised("--advertise-address", told, &grpc, "pd1:50051")?;
         let peers = self.peers()?;
         let join = entries(&self.join)
             .map(|entry| address::check("--join", entry))
@@ -109,7 +125,7 @@ impl PdArgs {
         if advertised.is_any() || (remote && advertised.is_own()) {
             return Err(UsageError(format!(
                 "stores and other placement nodes would be told to reach this one at \
-                 '{advertised}', which is not reachable from other machines: set --advertise-addr to an \
+                 '{advertised}', which is not reachable from other machines: set --advertise-address to an \
                  address of this machine that they can reach"
             )));
         }
@@ -125,7 +141,7 @@ impl PdArgs {
             name: Some(id.to_owned()),
             zone: self.zone.clone().unwrap_or_default(),
             role: StoreRole::Placement,
-            data_dir: self.storage_dir.clone(),
+            data_dir: self.data_dir.clone(),
             first_start: if join.is_empty() {
                 FirstStartMode::Peers(text(&peers))
             } else {
@@ -136,8 +152,8 @@ impl PdArgs {
                 http: text(&peers),
             },
             http: ListenAddress {
-                bind: format!("{}:{}", grpc.host, self.http_port),
-                advertise: grpc.is_any().then(|| advertised.host.clone()),
+                bind: http.to_string(),
+                advertise: http.is_any().then(|| advertised.host.clone()),
             },
             http_asked_for: true,
             audit_log: self.audit_log.clone(),
@@ -153,6 +169,7 @@ impl PdArgs {
             options,
             log_format: self.log_format,
             user: self.user,
+            is_check: self.check,
         })
     }
 
@@ -188,7 +205,7 @@ mod tests {
         }
     }
 
-    /// The flags of the guide for three placement nodes.
+    /// The older spellings mean the same as the flags of the guide.
     #[test]
     fn as_its_users_type_it() {
         let line = "--id 1 --addr 0.0.0.0:50051 --advertise-addr pd1:50051 \
@@ -206,9 +223,12 @@ mod tests {
         let again = parse(
             &line
                 .replace("-addr ", "-address ")
+                .replace("http-port ", "http-address 0.0.0.0:")
                 .replace("storage-dir", "data-dir"),
         );
-        assert_eq!(again.unwrap().options.grpc, options.grpc);
+        let again = again.unwrap().options;
+        assert_eq!((again.grpc, again.http), (options.grpc, options.http));
+        assert_eq!(again.data_dir, options.data_dir);
     }
 
     #[test]
@@ -226,8 +246,8 @@ mod tests {
     fn refusals_name_the_flag() {
         for (line, named) in [
             ("--addr 10.0.0.9:50051", "--id"),
-            ("--id 1 --addr 0.0.0.0:50051", "--advertise-addr"),
-            ("--id 1 --peers pd2:8080", "--advertise-addr"),
+            ("--id 1 --addr 0.0.0.0:50051", "--advertise-address"),
+            ("--id 1 --peers pd2:8080", "--advertise-address"),
             (
                 "--id 1 --addr pd1:1 --peers https://pd2:8080",
                 "--peers 'https://pd2:8080'",
@@ -237,10 +257,10 @@ mod tests {
                 "--id 1 --addr pd1:1 --peers pd2:8080 --join n1:50051",
                 "--join",
             ),
-            ("--id 1 --addr pd1", "--addr 'pd1'"),
+            ("--id 1 --addr pd1", "--address 'pd1'"),
             (
                 "--id 1 --addr pd1:1 --advertise-addr http://x",
-                "--advertise-addr 'http://x'",
+                "--advertise-address 'http://x'",
             ),
         ] {
             let error = parse(line).map(|start| start.options).unwrap_err();

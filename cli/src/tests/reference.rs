@@ -37,7 +37,25 @@ RangeKV knows these commands, with the subcommands in brackets. `COMMAND DOCS na
 fn reference_of_flags() {
     let (mut page, mut seen) = (FLAGS.to_owned(), BTreeMap::new());
     add_subcommands(&Cli::command(), "rangekv", &mut seen, &mut page);
+    page += &other_spellings();
     golden_page("docs/reference/flags.md", &page);
+}
+
+/// The aliases that `--help` does not show.
+fn other_spellings() -> String {
+    let mut section = "\n## Other spellings\n\nThese names are accepted too, also as keys of the configuration file.\n\n\
+                       | command | spelling | means |\n|---|---|---|\n"
+        .to_owned();
+    for name in ["start", "pd"] {
+        let command = Cli::command().find_subcommand(name).cloned().unwrap();
+        for arg in command.get_arguments() {
+            for alias in arg.get_aliases().unwrap_or_default() {
+                let long = arg.get_long().unwrap();
+                section += &format!("| `{name}` | `--{alias}` | `--{long}` |\n");
+            }
+        }
+    }
+    section + "| `pd` | `--http-port PORT` | `--http-address`, with the host of `--address` |\n"
 }
 
 #[test]

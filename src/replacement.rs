@@ -10,6 +10,7 @@ use rangekv_node::identity::replacement::{leave, ReplacementRecord};
 use rangekv_node::identity::witness::ShutOutError;
 use rangekv_node::identity::{DataDir, FirstStartMode};
 use rangekv_runtime::options::NodeOptions;
+use rangekv_runtime::secure::marker;
 use rangekv_runtime::with_causes;
 use rangekv_runtime::worker_threads::damaged_files::{check_movable, is_damage, set_aside};
 use rangekv_runtime::world::RealWorld;
@@ -21,7 +22,9 @@ use std::sync::Arc;
 /// Opens the data directory. If the cluster has removed its damaged store, sets that store's files aside, and changes `options` so that
 /// the node joins under the same name, however it was first started.
 pub fn open_data_dir(options: &mut NodeOptions) -> anyhow::Result<DataDir> {
+    marker::check(options)?;
     let mut data = DataDir::open(&options.data_dir)?;
+    marker::record(options, &*data.files);
     let Some(replacement) = ReplacementRecord::read(&*data.files)?.filter(|it| it.is_removed)
     else {
         return Ok(data);
@@ -56,6 +59,7 @@ pub async fn handle(
         None if is_damage(&error) => with_causes(&error),
         _ => return Err(error),
     };
+    rangekv_runtime::service_manager::notify_ready("its files are damaged: asking the cluster to replace this store");
     let leaving = async {
         check_movable(membership.path()).map_err(|error| error.to_string())?;
         leave(world, membership, &options.contacts.grpc, &damage).await
@@ -80,6 +84,7 @@ pub async fn handle(
 
 /// Runs this program again, with the same process id and arguments. Returns only if that fails.
 fn restart() -> std::io::Error {
+    rangekv_runtime::log::flush();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "rangekv".into());
     match std::env::current_exe() {

@@ -6,6 +6,8 @@
 //!
 //! [`backup_io`] connects backups to directories and S3, [`secure`] has certificates and roles, and [`trace`] exports spans.
 
+// These macros panic at a closed pipe or a full disk.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
 #![allow(
     clippy::disallowed_methods,
     reason = "the shell: owns sockets, disks, threads and clocks, see clippy.toml"
@@ -32,10 +34,11 @@ pub mod trace;
 
 pub mod clock;
 pub mod cors;
-mod cpu;
+pub mod cpu;
 pub mod export_process;
 mod fair_share;
 pub mod files;
+pub mod line_writer;
 pub mod log;
 pub mod memory;
 pub mod network_status;
@@ -46,6 +49,7 @@ pub mod quarantine;
 mod rate_limiter;
 pub mod recent_log;
 pub mod search;
+pub mod service_manager;
 
 /// Starts a thread that nobody joins. docs/design/threads.md lists the names.
 pub fn spawn_thread(name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {

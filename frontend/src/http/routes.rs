@@ -23,10 +23,12 @@ use rangekv_node::activity::history::ResponseStats;
 use rangekv_node::admin::failure::AdminError as AdminFailure;
 use rangekv_node::admin::tenants::TenantReport;
 use rangekv_node::admin::{clients, hot_keys, ClusterAdmin};
+use rangekv_node::health::recorder;
 use rangekv_node::identity::discovery::PeerIdentityReply;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_router_redis::session::RedisFrontend;
+use rangekv_runtime::cpu::CpuUsageMeter;
 use rangekv_runtime::running_node::{LocalStoreHandle, MetricsRenderer, RunningNode};
 use rangekv_runtime::secure::access::Caller;
 use serde_json::json;
@@ -52,6 +54,8 @@ pub struct StatusServerState {
     pub dynamo: Arc<FrontendCounters>,
     /// Number of connections that follow [`events`].
     pub viewers: AtomicUsize,
+    /// For the [`readings`](super::readings).
+    pub(super) cpu: parking_lot::Mutex<CpuUsageMeter>,
 }
 
 type SiteState = State<Arc<StatusServerState>>;
@@ -72,6 +76,7 @@ impl StatusServerState {
             paths,
             dynamo: crate::dynamo::counters(),
             viewers: AtomicUsize::new(0),
+            cpu: Default::default(),
         })
     }
 
@@ -132,9 +137,9 @@ impl StatusServerState {
         })
     }
 
-    /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
-    pub fn certificate_ends_ms(&self) -> Option<u64> {
-        *self.here.access.certificate_ends_ms.read()
+    /// The node's certificate and permissions.
+    pub fn access(&self) -> &rangekv_runtime::secure::access::AccessControl {
+        &self.here.access
     }
 
     /// Time since the process started.
@@ -196,6 +201,8 @@ fn handlers() -> Vec<(&'static str, Handler)> {
         ("/databases", get(get_databases)),
         ("/health", get(get_health)),
         ("/health/detailed", get(health_detailed)),
+        ("/health/history", get(health_history)),
+        ("/runbooks/{check}", get(page::runbook::show)),
         ("/ready", get(ready)),
         ("/identity", get(identity)),
         ("/metrics", get(get_metrics)),
@@ -278,6 +285,11 @@ async fn health_detailed(State(site): SiteState, head: Parts) -> Reply {
         None => health::health(&local_status),
     };
     reply(&head, answer)
+}
+
+async fn health_history(State(site): SiteState, head: Parts) -> Reply {
+    let events = recorder::events(site.node()?).await;
+    reply(&head, JsonResponse::json(&json!({ "events": events })))
 }
 
 async fn raft_state(State(site): SiteState, head: Parts) -> Reply {

@@ -159,6 +159,7 @@ impl StatusSnapshot {
                 "source": self.source(),
                 "health": status.health,
                 "checks": status.checks,
+                "last_incident": status.last_incident,
                 "cluster": status.cluster,
                 "cluster_version": status.cluster_version,
                 "version_held_back": status.version_held_back,

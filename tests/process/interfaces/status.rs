@@ -278,6 +278,8 @@ fn a_dead_node_stays_listed_and_the_page_says_so() {
     if let Some(page) = &mut browser {
         page.until("document.querySelector('#stores [data-state=down] h3')?.textContent === 'n3'");
         page.until("document.querySelector('#verdict').textContent.includes('n3 is down')");
+        page.until("document.querySelector('#stores [data-state=down] [data-metric=memory]').textContent === '–'");
+        page.until(&refreshed("document.querySelector('#history-events [data-ongoing] [href=\"/runbooks/store-down\"]') !== null"));
         keep(page, "one-down");
     }
 
@@ -299,6 +301,11 @@ fn a_dead_node_stays_listed_and_the_page_says_so() {
     });
     cluster.start_all();
     cluster.wait_until_serving();
+    if let Some(page) = &mut browser {
+        page.until(
+            "/^3 stores serve.* ended .* ago/.test(document.querySelector('#verdict').textContent)",
+        );
+    }
 }
 
 /// Checks the page at first sight, with the keyboard, in dark mode and on a phone.
@@ -308,6 +315,9 @@ fn look_at_the_page(page: &mut Browser, url: &str) {
     page.open(url);
     page.until("document.querySelectorAll('#stores > li').length === 3");
     page.until("document.querySelector('#verdict').textContent.startsWith('3 stores serve')");
+    page.until(
+        "document.querySelector('#stores [data-metric=memory]').textContent.includes('MiB')",
+    );
     page.until("document.querySelectorAll('#strip [role=option]').length >= 4");
     page.until("document.querySelectorAll('#strip [role=option][tabindex=\"0\"]').length === 1");
     page.evaluate("document.querySelector('#strip [tabindex=\"0\"]').focus()");
@@ -370,6 +380,7 @@ fn look_at_the_timeline(page: &mut Browser, cluster: &Cluster) {
     for selector in [
         "#heat [data-redis] path[d^=M]",
         "#charts [data-key=requests]:not([data-empty]) path[d^=M]",
+        "#charts [data-key=requests] .ticks div + div",
         "#charts .p50[d^=M]",
         "#charts .p99[d^=M]",
         "#charts [data-key=errors] path[d^=M]",

@@ -1,6 +1,8 @@
 //! `/`: the status page. Its files are part of the program. The browser may neither run nor load
 //! anything else (`CONTENT_SECURITY_POLICY`).
 
+pub mod runbook;
+
 use super::answer::{bytes_response, digest, with_etag, HttpError};
 use axum::extract::Path;
 use axum::http::{header, HeaderMap, HeaderValue, StatusCode};
@@ -52,6 +54,7 @@ static ASSETS: &[StaticFile] = &[
     script("keys.js", include_str!("assets/keys.js")),
     script("clients.js", include_str!("assets/clients.js")),
     script("tenants.js", include_str!("assets/tenants.js")),
+    script("history.js", include_str!("assets/history.js")),
     script("work.js", include_str!("assets/work.js")),
 ];
 
@@ -72,19 +75,23 @@ pub async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
 
 impl StaticFile {
     fn response(&self, headers: &HeaderMap) -> Response {
-        let etag = format!("\"{}\"", digest(self.content.as_bytes()));
-        let response = bytes_response(StatusCode::OK, self.content_type, self.content.into());
-        let mut response = with_etag(response, &etag, headers);
-        let headers = response.headers_mut();
-        for (name, value) in [
-            (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
-            (header::REFERRER_POLICY, "no-referrer"),
-            (header::X_FRAME_OPTIONS, "DENY"),
-        ] {
-            headers.insert(name, HeaderValue::from_static(value));
-        }
-        response
+        file_response(self.content_type, self.content, headers)
     }
+}
+
+fn file_response(content_type: &'static str, content: &str, headers: &HeaderMap) -> Response {
+    let etag = format!("\"{}\"", digest(content.as_bytes()));
+    let response = bytes_response(StatusCode::OK, content_type, content.into());
+    let mut response = with_etag(response, &etag, headers);
+    let headers = response.headers_mut();
+    for (name, value) in [
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::X_FRAME_OPTIONS, "DENY"),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    response
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ pub fn example() -> StatusSnapshot {
         heartbeat_age_ms: Some(200),
         heard_for_ms: None,
         debts: Vec::new(),
+        resources: None,
     };
     let range = |id: u64, start: &str, end: &str, leader: Option<u64>| RangeInfo {
         id,
@@ -58,6 +59,7 @@ pub fn example() -> StatusSnapshot {
         status: ClusterStatus {
             health: None,
             checks: Vec::new(),
+            last_incident: None,
             zone_warnings: Vec::new(),
             cluster: "00000000000000ab".into(),
             cluster_version: 2,

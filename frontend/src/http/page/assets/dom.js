@@ -117,6 +117,14 @@ export function age(ms) {
   return `${Math.round(s / 86400)} d`;
 }
 
+const MOMENT = new Intl.DateTimeFormat([], { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit" });
+
+/** Jan 4, 03:12:09, in the browser's time zone. */
+export const moment = (ms) => MOMENT.format(ms);
+
+/** 99.5 %, or a dash without lookups. */
+export const hitRate = (hits, misses) => (hits + misses > 0 ? `${((100 * hits) / (hits + misses)).toFixed(1)} %` : "–");
+
 /** "1 range", "3 ranges" */
 export const count = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one : many}`;
 

@@ -3,10 +3,11 @@
 // Honest about what it does not know: a connection that is gone, a snapshot that grows old, a
 // placement driver without a leader are said at the top, and what stands below them is dimmed.
 
-import { age, bytes, count, make, name, number, say, set, short, sync } from "./dom.js";
+import { age, bytes, count, make, moment, name, number, say, set, short, sync } from "./dom.js";
 import { drawStores } from "./stores.js";
 import { drawKeyspace, drawTable } from "./keyspace.js";
 import { followClients } from "./clients.js";
+import { drawIncident, followHistory } from "./history.js";
 import { followKeys } from "./keys.js";
 import { drawDebts, followTenants } from "./tenants.js";
 import { followTimeline } from "./timeline.js";
@@ -18,7 +19,6 @@ const STALE_MS = 12_000;
 const HISTORY = 60;
 
 const at = (id) => document.getElementById(id);
-const moment = (ms) => new Date(ms).toLocaleString();
 const history = { reads: [], writes: [] };
 let cluster = null;
 let heard = 0;
@@ -46,6 +46,7 @@ function draw() {
   set(at("main"), "hidden", false);
   drawVerdict();
   drawFacts();
+  drawBackup();
   drawStores(cluster);
   drawKeyspace(cluster, chosen, open);
   showRange(cluster, chosen, close);
@@ -73,6 +74,9 @@ function drawVerdict() {
   } else if (worst) {
     text = `${serving}, but ${worst.facts}.`;
   }
+  const incident = drawIncident(cluster);
+  // What fails now comes first.
+  if (incident && ["ok", "warning"].includes(cluster.health)) text += ` ${incident}`;
   if (cluster.checks.length > 1) more.push(`${count(cluster.checks.length - 1, "more check fails", "more checks fail")}.`);
   if (cluster.upgrade?.done === false) {
     more.push(sentence(cluster.upgrade.waits_for));
@@ -92,11 +96,6 @@ function drawVerdict() {
     const how = restore.is_standby ? "as a standby, at" : "for a restore to";
     more.push(`The ${restore.into} is closed ${how} ${moment(restore.point_ms)}.`);
   }
-  const { backup } = cluster;
-  if (backup?.newest_ms) more.push(`${backup.target} has restore points from ${moment(backup.oldest_ms)} to ${moment(backup.newest_ms)}.`);
-  const gaps = (backup?.gaps_ms ?? []).map(([from, to]) => `from ${moment(from)} to ${moment(to)} (${age(to - from)})`);
-  if (gaps.length) more.push(`It has ${count(gaps.length, "gap")} without any: ${gaps.join(", ")}.`);
-  if (backup?.proven_ms) more.push(`It was last verified ${age(backup.proof_age_ms)} ago.`);
   say(at("verdict"), text);
   set(at("verdict"), "data-tone", tone);
   say(at("verdict-more"), more.join(" "));
@@ -114,7 +113,7 @@ function drawFacts() {
     { key: "across", label: "Cross-range", text: known(`${cluster.cross_range_per_10_000 / 100} %`) },
     { key: "leader", label: "Placement leader", text: cluster.leader ? name(cluster, cluster.leader.store) : "none" },
     { key: "version", label: "Catalog version", text: number(cluster.catalog_version) },
-    { key: "backup", label: "Restore point", text: cluster.backup?.newest_ms ? `${age(cluster.backup.age_ms)} old` : "none" },
+    { key: "backup", label: "Age of backup", text: cluster.backup?.newest_ms ? age(cluster.backup.age_ms) : "none" },
   ];
   sync(at("facts"), facts, (fact) => fact.key,
     (fact) => make("div", {}, make("dt", {}, fact.label), make("dd"),
@@ -123,6 +122,20 @@ function drawFacts() {
       say(element.querySelector("dd"), fact.text);
       if (fact.line) set(element.querySelector("path"), "d", spark(fact.line));
     });
+}
+
+function drawBackup() {
+  const { backup } = cluster;
+  const gaps = (backup?.gaps_ms ?? []).toReversed();
+  set(at("backup"), "hidden", !backup?.newest_ms);
+  if (!backup?.newest_ms) return;
+  const verified = backup.proven_ms ? ` It was last verified ${age(backup.proof_age_ms)} ago.` : "";
+  say(at("backup-points"), `The backup in ${backup.target} has restore points from ${moment(backup.oldest_ms)} to ${moment(backup.newest_ms)}.${verified}`);
+  const [summary, list] = at("backup-gaps").children;
+  const text = ([from, to]) => `${age(to - from)} from ${moment(from)} to ${moment(to)}`;
+  set(at("backup-gaps"), "hidden", gaps.length === 0);
+  if (gaps.length > 0) say(summary, `${count(gaps.length, "gap")} without a restore point${gaps.length > 1 ? ". The latest" : ""}: ${text(gaps[0])}`);
+  sync(list, gaps, ([from]) => from, () => make("li"), (item, gap) => say(item, text(gap)));
 }
 
 function spark(line) {
@@ -215,6 +228,7 @@ function drawLive() {
 setInterval(drawLive, 1000);
 chooseByAddress();
 follow();
+followHistory();
 followTimeline();
 followKeys(open);
 followClients();

@@ -1,6 +1,6 @@
-// The stores: zone, liveness, what they lead and hold, load, disk.
+// The stores: zone, liveness, what they lead and hold, load, and the resources that they use.
 
-import { age, bytes, colour, make, number, say, set, short, sync } from "./dom.js";
+import { age, bytes, colour, duration, hitRate, make, number, say, set, short, sync } from "./dom.js";
 import { TONES } from "./work.js";
 
 const STATES = {
@@ -26,14 +26,18 @@ function load(cluster, store) {
 
 function create() {
   const meter = (which) => make("div", { class: "meter", "data-meter": which }, make("i"), make("i"));
-  const row = (label, which) => [make("dt", {}, label), make("dd", { "data-metric": which })];
+  const row = (label, which, title) => [make("dt", { title }, label), make("dd", { "data-metric": which })];
   return make("li", { class: "store" },
     make("header", {}, make("h3"), make("span", { class: "zone" }), make("span", { class: "chip" })),
     make("p", { class: "id" }),
     make("dl", { class: "metrics" },
-      row("ranges led", "leads"), row("replicas", "holds"),
-      row("load per s", "load"), make("dd", { class: "wide" }, meter("load")),
-      row("disk used", "used"), row("disk free", "free"), make("dd", { class: "wide" }, meter("disk"))),
+      row("ranges led", "leads"), row("replicas", "holds"), row("clients", "clients", "Open connections of Redis and DynamoDB clients"),
+      row("reads/s", "reads"), row("writes/s", "writes"), make("dd", { class: "wide" }, meter("load")),
+      row("processor", "cpu", "Of the cores or the quota that the process may use"), make("dd", { class: "wide" }, meter("cpu")),
+      row("memory", "memory"), row("its limit", "limit"), make("dd", { class: "wide" }, meter("memory")),
+      row("disk used", "used"), row("disk free", "free"), make("dd", { class: "wide" }, meter("disk")),
+      row("disk sync", "sync", "The mean time of a sync of the log in the last minute"),
+      row("cache hits", "cache", "Of the store's record cache, in the last minute"), row("version", "version")),
     make("footer", {}, make("span", { "data-metric": "heard" }), make("a", { "data-metric": "page" })));
 }
 
@@ -50,20 +54,20 @@ function update(card, cluster, store, most) {
   set(chip, "data-tone", tone);
   say(chip, word);
 
-  say(metric("leads"), number(store.leaders));
+  say(metric("leads"), cluster.known || store.state !== "down" ? number(store.leaders) : "–");
   say(metric("holds"), number(store.replicas));
   const known = cluster.known && store.heartbeat_age_ms !== null;
   const { reads, writes } = load(cluster, store);
-  say(metric("load"), known ? `${short(reads)} r · ${short(writes)} w` : "not known");
+  say(metric("reads"), known && store.state !== "down" ? short(reads) : "–");
+  say(metric("writes"), known && store.state !== "down" ? short(writes) : "–");
   bars(meter("load"), known ? [reads / most, writes / most] : [0, 0], null);
-  set(meter("load"), "hidden", !known);
   const disk = store.disk_used_bytes + store.disk_free_bytes;
-  say(metric("used"), known && disk > 0 ? bytes(store.disk_used_bytes) : "not known");
-  say(metric("free"), known && disk > 0 ? bytes(store.disk_free_bytes) : "not known");
+  say(metric("used"), known && disk > 0 ? bytes(store.disk_used_bytes) : "–");
+  say(metric("free"), known && disk > 0 ? bytes(store.disk_free_bytes) : "–");
   const filled = disk > 0 ? store.disk_used_bytes / disk : 0;
   const check = cluster.checks.find((check) => check.store === store.id && check.name.startsWith("disk-"));
   bars(meter("disk"), [filled, 0], check ? TONES[check.severity] : null);
-  set(meter("disk"), "hidden", !known || disk === 0);
+  drawResources(store, known, metric, meter);
 
   let heard = "not heard by this leader yet";
   if (!cluster.known) heard = store.state === "up" ? "connected to this store" : "no connection to this store";
@@ -76,6 +80,20 @@ function update(card, cluster, store, most) {
   say(page, store.redis_address);
   set(page, "title", `Redis at ${store.redis_address}, gRPC at ${store.grpc_address}`);
   set(card, "aria-label", `${store.name}${store.zone ? ` in zone ${store.zone}` : ""}, ${word}, leads ${number(store.leaders)}`);
+}
+
+/** A store that is down, or of a release before 0.3, reports none. */
+function drawResources({ resources, state }, known, metric, meter) {
+  const { memory_used_bytes: used, memory_limit_bytes: limit, cpu_percent: cpu, sync_us: sync } = resources ?? {};
+  say(metric("clients"), resources ? number(resources.connections) : "–");
+  say(metric("cpu"), resources ? `${cpu} %` : "–");
+  bars(meter("cpu"), [(cpu ?? 0) / 100, 0], null);
+  say(metric("memory"), used ? bytes(used) : "–");
+  say(metric("limit"), limit ? bytes(limit) : "–");
+  bars(meter("memory"), [used && limit ? used / limit : 0, 0], null);
+  say(metric("sync"), typeof sync === "number" ? duration(sync) : resources ? "no writes" : "–");
+  say(metric("cache"), resources ? hitRate(resources.cache_hits, resources.cache_misses) : "–");
+  say(metric("version"), resources?.version ?? (known && state === "up" ? "unknown" : "–"));
 }
 
 function bars(meter, shares, tone) {

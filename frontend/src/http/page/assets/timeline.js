@@ -218,18 +218,37 @@ function drawCharts() {
       const [lines, kinds] = [plot("0 0 1000 100"), Object.keys(chart.lines)];
       lines.append(...kinds.map((kind) => make("path", { class: kind })));
       const legend = kinds.length > 1 ? kinds.map((kind) => make("b", { class: kind }, ` ${kind}`)) : [];
-      return lane(lines, make("span", { class: "what" }, chart.label, legend), make("small"));
+      return lane(make("div", { class: "plot" }, lines, make("div", { class: "ticks" })), make("span", { class: "what" }, chart.label), make("span", {}, legend));
     },
     (element, chart) => {
       const lines = Object.values(chart.lines);
       const values = lines.flatMap((line) => view.columns.map(line)).filter((n) => n !== null);
       const [least, most] = [Math.min(...values), Math.max(0, ...values)];
-      const height = chart.log ? (n) => Math.log((2 * n) / least) / Math.log((2 * most) / least) : (n) => n / (most || 1);
-      const range = `${chart.format(chart.log ? least : 0)} – ${chart.format(most)}${chart.log ? ", log" : ""}`;
-      say(element.querySelector("small"), most > 0 ? range : "none");
+      const ticks = most === 0 ? [0] : chart.log ? logTicks(Math.max(1, least), most) : linearTicks(most);
+      const [bottom, top] = [ticks[0], ticks.at(-1)];
+      const height = chart.log ? (n) => Math.log(Math.max(n, 1) / bottom) / Math.log(top / bottom) : (n) => n / (top || 1);
+      sync(element.querySelector(".ticks"), ticks, (n) => n, () => make("div", {}, make("span")), (tick, n) => {
+        set(tick, "--at", n === 0 ? 0 : height(n).toFixed(3));
+        say(tick.firstChild, n === 0 ? "0" : chart.format(n));
+      });
       set(element, "data-empty", most === 0);
       element.querySelectorAll("path").forEach((path, i) => set(path, "d", steps(lines[i], height, !chart.log)));
     });
+}
+
+/** Two to four round values from zero that include `most`. */
+function linearTicks(most) {
+  const unit = 10 ** Math.floor(Math.log10(most / 3));
+  const step = unit * [1, 2, 5, 10].find((factor) => 3 * factor * unit >= most * .999);
+  return Array.from({ length: Math.ceil(most / step) + 1 }, (_, i) => i * step);
+}
+
+/** Two to four powers of ten that include both values. */
+function logTicks(least, most) {
+  const low = Math.ceil(Math.log10(least)) - 1;
+  const decades = Math.max(1, Math.ceil(Math.log10(most)) - low);
+  const step = Math.ceil(decades / 3);
+  return Array.from({ length: Math.ceil(decades / step) + 1 }, (_, i) => 10 ** (low + i * step));
 }
 
 /** A path with a step for each column, interrupted at gaps. The pieces of an area begin and end at zero. */
@@ -237,7 +256,7 @@ function steps(line, height, isArea) {
   let [path, end] = ["", null];
   const finish = () => (isArea && end !== null ? "V100" : "");
   for (const column of view.columns.filter((column) => line(column) !== null)) {
-    const y = (100 - height(line(column)) * 92).toFixed(1);
+    const y = (100 - height(line(column)) * 100).toFixed(1);
     if (column.start_ms !== end) path += `${finish()}M${x(column.start_ms)} ${isArea ? 100 : y}`;
     path += `V${y}H${x(column.end_ms)}`;
     end = column.end_ms;
@@ -263,10 +282,13 @@ function drawAxis() {
   const ticks = [];
   for (let ms = Math.ceil(view.start / step) * step; ms <= view.end; ms += step) ticks.push(ms);
   // A label at either end would stick out.
-  sync(at("axis"), ticks.filter((ms) => share(ms) > .03 && share(ms) < .96), (ms) => ms, () => make("span"), (tick, ms) => {
-    set(tick, "--at", share(ms).toFixed(4));
-    say(tick, clock(ms, step < MINUTE_MS));
-  });
+  for (const axis of [at("heat-axis"), at("axis")]) {
+    sync(axis, ticks.filter((ms) => share(ms) > .03 && share(ms) < .96), (ms) => ms, () => make("span"), (tick, ms) => {
+      set(tick, "--at", share(ms).toFixed(4));
+      say(tick, clock(ms, step < MINUTE_MS));
+    });
+  }
+  set(at("heat-axis"), "hidden", view.groups.length === 0);
 }
 
 // ---- The tooltip. ----

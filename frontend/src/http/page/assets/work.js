@@ -10,6 +10,9 @@ export const TONES = { ok: "good", warning: "warn", urgent: "warn", critical: "b
 
 export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
+/** A link to the runbook of a check, which this store serves. */
+export const runbook = (check, text) => make("a", { href: `/runbooks/${encodeURIComponent(check)}` }, text);
+
 /** The checks that name each range: `Map(id → {tone, notes})`. The worst one comes first, and gives the tone. */
 export function findingsByRange(cluster) {
   const findings = new Map(cluster.ranges.map((range) => [range.id, { tone: "good", notes: [] }]));
@@ -25,19 +28,23 @@ export function findingsByRange(cluster) {
 export function drawAttention(cluster, open) {
   const items = cluster.checks.map((check, at) => ({
     key: `${check.name} ${at}`,
+    check: check.name,
     tone: TONES[check.severity],
     text: `${check.name} (${check.severity}): ${check.facts}`,
     ranges: check.ranges,
     advice: `Clients feel: ${check.clients}. To mend it: ${check.remedy}.`,
   }));
-  if (items.length === 0) items.push({ key: "none", tone: "good", text: "All checks pass.", ranges: [], advice: "" });
+  if (items.length === 0) items.push({ key: "none", tone: "good", text: cluster.last_incident ? "All checks pass now. The history below shows what has failed." : "All checks pass.", ranges: [], advice: "" });
   sync(document.getElementById("attention"), items, (item) => item.key,
-    () => make("li", {}, make("div", {}, make("span"), make("span", { class: "quiet" }), make("div", { class: "quiet" }))),
+    (item) => make("li", {}, make("div", {}, make("span"), make("span", { class: "quiet" }), make("div", { class: "quiet" })),
+      item.check && runbook(item.check, "Runbook")),
     (element, item) => {
       set(element, "data-tone", item.tone);
       const [text, where, advice] = element.firstChild.children;
       say(text, item.text);
-      say(advice, item.advice);
+      // Commands stand between backticks.
+      const parts = item.advice.split("`").map((words, at) => ({ words, at }));
+      sync(advice, parts, (part) => part.at, (part) => make(part.at % 2 ? "code" : "span"), (child, part) => say(child, part.words));
       sync(where, named(item.ranges), (part) => part.key, (part) => part.id ? link(part.id, open) : make("span"), (child, part) => {
         if (!part.id) say(child, part.text);
       });
@@ -70,12 +77,15 @@ export function drawWork(cluster, open) {
   list("running", first, cluster.known ? "Nothing is under way." : "Not known without a leader.", open);
   list("done", done.slice(0, 8), cluster.known ? "Nothing since this leader took over." : "Not known without a leader.", open);
 
-  const schedulers = cluster.schedulers.flatMap((scheduler) => [
-    { key: `${scheduler.name}-t`, tag: "dt", text: scheduler.name + (scheduler.enabled ? "" : " (off)") },
-    { key: `${scheduler.name}-d`, tag: "dd", text: scheduler.reasons.join("; ") || "nothing to say" },
-  ]);
-  const lines = schedulers.length > 0 ? schedulers : [{ key: "none", tag: "dd", text: cluster.known ? "No scheduler has run yet." : "Not known without a leader." }];
-  sync(document.getElementById("schedulers"), lines, (line) => line.key, (line) => make(line.tag), (element, line) => say(element, line.text));
+  // A scheduler is idle unless it has an operator under way, or was turned off.
+  const isIdle = (scheduler) => scheduler.enabled && !running.some((operator) => operator.scheduler === scheduler.name);
+  const idle = cluster.schedulers.filter(isIdle);
+  const none = !cluster.known ? "Not known without a leader." : idle.length > 0 ? "All are idle." : "No scheduler has run yet.";
+  drawSchedulers(document.getElementById("schedulers"), cluster.schedulers.filter((scheduler) => !isIdle(scheduler)), none);
+  const folded = document.getElementById("idle");
+  set(folded, "hidden", idle.length === 0);
+  say(folded.firstElementChild, `${count(idle.length, "idle scheduler")}, and why they do nothing`);
+  drawSchedulers(folded.lastElementChild, idle, "");
 
   const settings = cluster.settings.flatMap((setting) => [
     { key: `${setting.name}-n`, tag: "dt", text: setting.name },
@@ -87,6 +97,15 @@ export function drawWork(cluster, open) {
     set(element, "class", line.class ?? (line.changed ? "changed" : null));
     say(element, line.text);
   });
+}
+
+function drawSchedulers(parent, schedulers, none) {
+  const lines = schedulers.flatMap((scheduler) => [
+    { key: `${scheduler.name}-t`, tag: "dt", text: scheduler.name + (scheduler.enabled ? "" : " (off)") },
+    { key: `${scheduler.name}-d`, tag: "dd", text: scheduler.reasons.join("; ") || "nothing to say" },
+  ]);
+  if (lines.length === 0) lines.push({ key: "none", tag: "dd", text: none });
+  sync(parent, lines, (line) => line.key, (line) => make(line.tag), (element, line) => say(element, line.text));
 }
 
 const OUTCOMES = { done: null, failed: "bad", "timed-out": "bad", cancelled: "warn" };

@@ -6,22 +6,29 @@
 
 pub mod fd_budget;
 pub(crate) mod http2;
+mod listener;
 pub(crate) mod pre_auth;
+
+pub use listener::Listener;
 
 use crate::audit::{self, AuditOutcome, Entry};
 use crate::stream::MaybeTlsStream;
 use crate::tls::{Principal, Protocol, Role, TlsContext};
 use fd_budget::{ConnectionPermit, ConnectionQuota};
+use listener::Arrival;
 use parking_lot::Mutex;
 use pre_auth::{LimitedTcpStream, PreAuthLimit, PreAuthTicket};
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 /// The first byte of TLS: the record type of a handshake.
@@ -70,7 +77,7 @@ impl Default for ConnectionRules {
 
 /// A listener that accepts a port's connections and performs their TLS handshakes. Dropping it ends the handshakes that are under way.
 pub struct Acceptor {
-    listener: TcpListener,
+    listeners: Vec<Listener>,
     rules: Arc<ConnectionRules>,
     pre_auth: Arc<PreAuthLimit>,
     handshakes: JoinSet<Option<(MaybeTlsStream, Arc<PeerInfo>)>>,
@@ -80,6 +87,8 @@ pub struct Acceptor {
 pub struct PeerInfo {
     /// Where the connection comes from.
     pub address: SocketAddr,
+    /// The Unix socket at which it has arrived; `None` = it came over TCP.
+    pub unix_socket: Option<Arc<Path>>,
     /// Whom its verified certificate names; `None` = it has shown none.
     pub principal: Option<Principal>,
     /// The process has no file descriptor to spare. The frontend must refuse this connection, or close another one.
@@ -102,28 +111,40 @@ impl From<TcpListener> for Acceptor {
 impl Acceptor {
     /// Accepts nothing until [`next`](Self::next) is called.
     pub fn new(listener: TcpListener, rules: ConnectionRules) -> Self {
+        Acceptor::of_all(vec![Listener::Tcp(listener)], rules)
+    }
+
+    /// As [`new`](Self::new), for a port with several sockets. Unix sockets have no TLS: their files' permissions protect them.
+    pub fn of_all(listeners: Vec<Listener>, rules: ConnectionRules) -> Self {
         Acceptor {
-            listener,
+            listeners,
             rules: Arc::new(rules),
             pre_auth: Arc::default(),
             handshakes: JoinSet::new(),
         }
     }
 
-    /// The address that is listened on.
+    /// The address of one of the TCP sockets.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+        let found = self.listeners.iter().find_map(|it| match it {
+            Listener::Tcp(listener) => Some(listener.local_addr()),
+            Listener::Unix(_) => None,
+        });
+        found.unwrap_or_else(|| Err(ErrorKind::AddrNotAvailable.into()))
     }
 
     /// Keeps the port open for as long as the result lives. Once the gate is dropped, new connections wait, and are then reset.
-    pub fn hold_open(&self) -> io::Result<OwnedFd> {
-        self.listener.as_fd().try_clone_to_owned()
+    pub fn hold_open(&self) -> io::Result<Vec<OwnedFd>> {
+        let hold = |it: &Listener| it.as_fd().try_clone_to_owned();
+        self.listeners.iter().map(hold).collect()
     }
 
     /// The next connection. No connection is lost if the future is dropped.
     pub async fn next(&mut self) -> (MaybeTlsStream, Arc<PeerInfo>) {
         loop {
-            let (tcp, address) = tokio::select! {
+            // A busy socket must not keep the others waiting.
+            self.listeners.rotate_left(1);
+            let (tcp, address, unix_socket) = tokio::select! {
                 // Finished handshakes go first, so that they don't pile up.
                 biased;
                 Some(shaken) = self.handshakes.join_next() => match shaken {
@@ -131,7 +152,7 @@ impl Acceptor {
                     // The failure, or the panic, is in the log.
                     Ok(None) | Err(_) => continue,
                 },
-                accepted = accept(&self.listener, &self.pre_auth, &self.rules) => accepted,
+                accepted = accept(&self.listeners, &self.pre_auth, &self.rules) => accepted,
             };
             let rules = self.rules.clone();
             let Some(permit) = rules.quota.admit() else {
@@ -140,8 +161,10 @@ impl Acceptor {
             let (is_over_budget, time_max) =
                 (permit.is_over_budget, rules.unauthenticated_time_max);
             let (tcp, ticket) = self.pre_auth.enter(tcp, permit, address.ip(), time_max);
+            let tls = rules.tls.clone().filter(|_| unix_socket.is_none());
             let peer = PeerInfo {
                 address,
+                unix_socket,
                 principal: None,
                 is_over_budget,
                 is_tls: false,
@@ -150,7 +173,7 @@ impl Acceptor {
                 trusted: AtomicBool::new(false),
                 audited: Mutex::default(),
             };
-            match self.rules.tls.clone() {
+            match tls {
                 Some(tls) => drop(self.handshakes.spawn(peer.welcome(tcp, tls))),
                 None => return peer.arrive(MaybeTlsStream::plain(tcp)),
             }
@@ -159,10 +182,10 @@ impl Acceptor {
 }
 
 async fn accept(
-    listener: &TcpListener,
+    listeners: &[Listener],
     pre_auth: &PreAuthLimit,
     rules: &ConnectionRules,
-) -> (TcpStream, SocketAddr) {
+) -> Arrival {
     use ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     loop {
         if pre_auth.evict_if_full(rules.unauthenticated_max) {
@@ -170,13 +193,12 @@ async fn accept(
             while !rules.quota.evict_if_full(Instant::now()) {
                 tokio::time::sleep(EVICTION_PAUSE).await;
             }
-            match listener.accept().await {
-                Ok((tcp, address)) => {
-                    if let Err(error) = tcp.set_nodelay(true) {
-                        tracing::debug!(%error, %address, "can't set options of a connection");
-                    }
-                    return (tcp, address);
-                }
+            let first = poll_fn(|context| {
+                let mut polls = listeners.iter().map(|it| it.poll_accept(context));
+                polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+            });
+            match first.await {
+                Ok(arrival) => return arrival,
                 Err(error) => match error.kind() {
                     ConnectionAborted | ConnectionRefused | ConnectionReset => continue,
                     // Most likely the process is out of file descriptors. A connection that closes gives one back.
@@ -203,9 +225,9 @@ impl PeerInfo {
         }
     }
 
-    /// Whether the port serves connections without TLS.
+    /// Whether the connection's socket serves clients without TLS.
     pub fn is_at_open_port(&self) -> bool {
-        self.rules.tls.as_ref().is_none_or(|tls| tls.allows_plain())
+        self.unix_socket.is_some() || self.rules.tls.as_ref().is_none_or(|tls| tls.allows_plain())
     }
 
     /// Counts so many `descriptors` of a link until the result is dropped; `None` = the process can't spare them.

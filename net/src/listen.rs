@@ -2,7 +2,9 @@
 
 use super::port_owner::{holder, PortHolder};
 use anyhow::Context;
+use socket2::{Domain, Socket, Type};
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
@@ -11,7 +13,7 @@ use tokio::net::TcpListener;
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Connections that the kernel holds until they are accepted. Beyond tokio's 128, a client would try again a second later.
-const BACKLOG: i32 = 1024;
+pub(crate) const BACKLOG: i32 = 1024;
 
 /// Binds; waits for a connection from this port to end. The error says who has the port, and names the flag to
 /// change.
@@ -52,6 +54,22 @@ pub async fn bind(what: &str, flag: &str, listen: &ListenAddress) -> anyhow::Res
         );
         return Err(error).context(context);
     }
+}
+
+/// Binds without waiting for a port that is taken. An address of IPv6 takes no clients of IPv4, so both can be bound.
+pub fn bind_now(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::STREAM.nonblocking(),
+        None,
+    )?;
+    if address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
 }
 
 /// An address to listen on, and the one to tell others.

@@ -137,10 +137,12 @@ settings! {
         "Redis: entries of ACL LOG that each node keeps";
     BUSY_AFTER = Redis, "busy-reply-threshold", "0", Integer(0, i64::MAX),
         "Redis: milliseconds that a script may run before commands that wait for its keys get BUSY; 0 = for ever";
-    DATABASES = Redis, "databases", "16", Integer(16, 256),
+    DATABASES = Redis, "databases", "16", Integer(1, 256),
         "Redis: the number of databases that clients may select; it can only be raised";
     LATENCY = Redis, "latency-monitor-threshold", "0", Integer(0, i64::MAX),
         "Redis: milliseconds from which on LATENCY records a command; 0 = never";
+    LOG_LEVEL = Redis, "loglevel", "notice", Word(&["debug", "verbose", "notice", "warning", "nothing", "trace", "info", "warn", "error"]),
+        "how much all nodes log; `rangekv ctl config` also calls it log-level. While it is set, it takes the place of RANGEKV_LOG";
     CLIENTS_MAX = Redis, "maxclients", "10000", Integer(1, u32::MAX as i64),
         "Redis: connections that each node takes, if its limit of open files allows so many";
     MEMORY_MAX = Redis, "maxmemory", "0", Memory,

@@ -42,7 +42,7 @@ pub mod worker;
 pub mod write_observer;
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, Write};
 
 /// Ends the process. A storage fault concerns this store alone, and another replica takes over.
 pub fn fatal(doing: &str, error: &dyn std::fmt::Display) -> ! {
@@ -53,7 +53,8 @@ pub fn fatal(doing: &str, error: &dyn std::fmt::Display) -> ! {
 
 fn report_fatal(doing: &str, error: &dyn std::fmt::Display) {
     tracing::error!(%error, "{doing} failed; this store stops");
-    eprintln!("fatal: {doing}: {error}");
+    // There is no other place to tell that this has failed.
+    _ = writeln!(io::stderr(), "fatal: {doing}: {error}");
 }
 
 /// The `result` of a call on a file; `None` if there is no such file.

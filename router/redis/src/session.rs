@@ -44,7 +44,7 @@ mod usage;
 
 pub use commands::clients::{ClientHandle, ClientRegistry, ConnectionControl, ConnectionCounts};
 pub use commands::cluster::{LocalNodeTask, MetaraftCommand};
-pub use commands::info::{human_bytes, LookupTotals};
+pub use commands::info::{human_bytes, LookupTotals, REDIS_VERSION};
 pub use commands::migrate::Migration;
 pub use commands::sentinel::SentinelView;
 pub use commands::slots::{node_id, ClusterView, StoreView};

@@ -7,6 +7,9 @@
 //! Invariant: `newest` = `durable` + `unflushed` applied in order.
 
 mod cow;
+mod volatile;
+
+pub use volatile::VolatileEngine;
 
 use super::{FileDamage, Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use bytes::Bytes;
@@ -82,7 +85,7 @@ impl MemEngine {
         }
         let flushed: Vec<WriteBatch> = state.unflushed.drain(..batches).collect();
         for batch in &flushed {
-            apply(&mut state.durable, batch);
+            apply(&mut state.durable, batch, Bytes::clone);
         }
         state.generation += u64::from(batches > 0);
         state.flush_requested = match state.flush_requested {
@@ -125,7 +128,8 @@ impl MemEngine {
     }
 }
 
-fn apply(map: &mut CowMap, batch: &WriteBatch) {
+/// The map keeps what `keep` makes of each key and value.
+fn apply(map: &mut CowMap, batch: &WriteBatch, keep: impl Fn(&Bytes) -> Bytes) {
     for (start, end) in &batch.delete_ranges {
         assert!(
             !end.is_empty(),
@@ -135,7 +139,7 @@ fn apply(map: &mut CowMap, batch: &WriteBatch) {
     }
     for (key, value) in &batch.puts {
         match value {
-            Some(value) => map.insert(key.clone(), value.clone()),
+            Some(value) => map.insert(keep(key), keep(value)),
             None => map.remove(key),
         }
     }
@@ -165,7 +169,7 @@ impl StateEngine for MemEngine {
             return;
         }
         let mut state = self.state.write();
-        apply(&mut state.newest, batch);
+        apply(&mut state.newest, batch, Bytes::clone);
         state.unflushed.push(batch.clone());
     }
 
@@ -225,7 +229,7 @@ impl StateEngine for MemEngine {
         for (key, value) in staged.records {
             state.newest.insert(key, value);
         }
-        apply(&mut state.newest, puts);
+        apply(&mut state.newest, puts, Bytes::clone);
         state.durable = state.newest.clone();
         state.unflushed.clear();
         state.flush_requested = None;

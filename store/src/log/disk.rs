@@ -2,14 +2,16 @@
 //!
 //! [`FileDisk`] is a directory. [`SimDisk`] is memory that can lose unsynced writes and tear the
 //! last one, for the simulation. Both recycle files. A new segment may contain the bytes of an old
-//! one at first, so a reader must be able to tell them apart.
+//! one at first, so a reader must be able to tell them apart. [`NullDisk`] keeps nothing.
 
 mod file;
+mod null;
 mod pinned;
 mod segment_cleaner;
 mod sim;
 
 pub use file::FileDisk;
+pub use null::NullDisk;
 pub use pinned::{LostFile, PinnedFiles};
 pub use sim::{PowerLossOutcome, SimDisk, TornWrite};
 

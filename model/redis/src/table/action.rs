@@ -112,6 +112,8 @@ impl ChannelKind {
 /// Commands that concern all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BroadcastCommand {
+    /// `ACL LOG`.
+    AclLog,
     /// `CLIENT KILL`, `PAUSE`, `UNBLOCK` and `UNPAUSE`.
     Clients,
     /// `CLIENT TRACKING` and `MONITOR`. The session answers, and then tells all nodes what this one wants to hear.

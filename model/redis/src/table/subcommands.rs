@@ -448,7 +448,8 @@ enum SubcommandFilter {
 }
 
 #[rustfmt::skip]
-static OTHER_ACTIONS: [(CommandSpec, SubcommandFilter); 7] = [
+static OTHER_ACTIONS: [(CommandSpec, SubcommandFilter); 8] = [
+    (instead("acl", CommandGroup::Server, RouterAction::Broadcast(BroadcastCommand::AclLog)), SubcommandFilter::These(&["log"])),
     (instead("acl", CommandGroup::Server, RouterAction::Node(CrossNodeCommand::ChangeUsers)), SubcommandFilter::These(&["setuser", "deluser"])),
     (instead("client", CommandGroup::Connection, RouterAction::Broadcast(BroadcastCommand::Clients)), SubcommandFilter::These(&["kill", "pause", "unblock", "unpause"])),
     (instead("client", CommandGroup::Connection, RouterAction::Broadcast(BroadcastCommand::Listen(ConnectionCommand::Client))), SubcommandFilter::These(&["tracking"])),

@@ -27,6 +27,7 @@ use crate::functions::FunctionCache;
 use crate::scripts::ScriptCache;
 use crate::session::commands::pause::ClientPause;
 use crate::session::{ClientRegistry, ConnectionControl};
+use crate::users::acl_log::AclLog;
 use bytes::Bytes;
 use database_filter::ConfinedConnections;
 use events::PeerSubscriptions;
@@ -69,6 +70,7 @@ pub struct PubSubHub {
     /// Clients that see all commands, by id.
     pub monitors: Mutex<BTreeMap<u64, Arc<PubSubOutbox>>>,
     pub(crate) confined: ConfinedConnections,
+    pub(crate) refusals: AclLog,
     lost: LostMessages,
 }
 
@@ -248,6 +250,10 @@ impl PubSubHub {
                 Ok(source) => drop(self.scripts.add(&source, true)),
                 Err(_) => return PubSubResponse::Count(0),
             },
+            PubSubRequest::AclLog(count) => {
+                return PubSubResponse::Names(self.refusals.latest(*count as usize))
+            }
+            PubSubRequest::ResetAclLog => self.refusals.clear(),
             PubSubRequest::FlushScripts => self.scripts.clear(),
             PubSubRequest::ForgetFunctions => self.functions.forget(),
             PubSubRequest::Pause {

@@ -54,6 +54,10 @@ pub enum PubSubRequest {
     KillScripts,
     /// Makes the node read the functions again before it uses one. Answered with 1.
     ForgetFunctions,
+    /// Asks for so many of the latest entries of `ACL LOG`. Release 0.2.0 refuses it, like the next one.
+    AclLog(u64),
+    /// Empties `ACL LOG`. Answered with 1.
+    ResetAclLog,
     /// Lets clients' commands wait. Answered with 1, by nodes that know this question.
     Pause {
         /// When the pause began.
@@ -107,7 +111,7 @@ pub enum PubSubRequest {
 pub enum PubSubResponse {
     /// Number of subscribers that got a message.
     Count(u64),
-    /// Channels or patterns, in ascending order.
+    /// Channels or patterns, in ascending order; or entries of `ACL LOG`.
     Names(Vec<Bytes>),
     /// Numbers of subscribers, in the order of the question.
     Counts(Vec<u64>),
@@ -134,6 +138,8 @@ const KILL: u8 = 48;
 const UNBLOCK: u8 = 50;
 const REDIRECT: u8 = 52;
 const LOST: u8 = 54;
+const ACL_LOG: u8 = 56;
+const RESET_ACL_LOG: u8 = 58;
 const COUNT: u8 = 0;
 const NAMES: u8 = 1;
 const COUNTS: u8 = 2;
@@ -163,6 +169,8 @@ impl PubSubRequest {
                 until_unix_ms,
                 all,
             } => message(with(PAUSE, all), &[now_unix_ms, until_unix_ms].map(number)),
+            Self::AclLog(count) => message(ACL_LOG, [&number(count)]),
+            Self::ResetAclLog => message(RESET_ACL_LOG, []),
             Self::Unpause => message(UNPAUSE, []),
             Self::Greet(greeting) => message(GREET, [&greeting.encode()]),
             Self::Events(notes) => message(EVENTS, [notes]),
@@ -229,6 +237,8 @@ impl PubSubRequest {
                 now_unix_ms: number(fields.pop()?)?,
                 all: shard,
             },
+            (ACL_LOG, 1) if !shard => Self::AclLog(number(fields.pop()?)?),
+            (RESET_ACL_LOG, 0) if !shard => Self::ResetAclLog,
             (UNPAUSE, 0) if !shard => Self::Unpause,
             (GREET, 1) if !shard => Self::Greet(ListenerAnnouncement::decode(fields.pop()?)?),
             (EVENTS, 1) if !shard => Self::Events(fields.pop()?),
@@ -397,6 +407,8 @@ mod tests {
                 all: true,
             },
             PubSubRequest::Unpause,
+            PubSubRequest::AclLog(10),
+            PubSubRequest::ResetAclLog,
             PubSubRequest::Greet(ListenerAnnouncement {
                 from: rangekv_proto::StoreId(3),
                 boot: 1 << 40,

@@ -97,19 +97,22 @@ impl RedisClientConnection {
         epoch: Instant,
     ) -> Option<Self> {
         let tcp = stream.tcp();
-        let (Ok(peer), Ok(local)) = (tcp.peer_addr(), tcp.local_addr()) else {
-            return None;
+        let (peer, local) = if let Some(path) = &visitor.unix_socket {
+            let both = format!("{}:0", path.display());
+            (both.clone(), both)
+        } else {
+            let (peer, local) = (tcp.peer_addr().ok()?, tcp.local_addr().ok()?);
+            if let Err(error) = SockRef::from(tcp).set_tcp_keepalive(&KEEPALIVE) {
+                tracing::debug!(%error, %peer, "can't set options of a Redis connection");
+            }
+            (peer.to_string(), local.to_string())
         };
-        if let Err(error) = SockRef::from(tcp).set_tcp_keepalive(&KEEPALIVE) {
-            tracing::debug!(%error, %peer, "can't set options of a Redis connection");
-        }
         let now_ms = epoch.elapsed().as_millis() as u64;
         let by_memory = if is_safe(0) { usize::MAX } else { CLIENTS_MIN };
         let mut clients_max = frontend.settings.clients_max().min(by_memory);
         if visitor.is_over_budget {
             clients_max = clients_max.min(frontend.clients.count());
         }
-        let (peer, local) = (peer.to_string(), local.to_string());
         let hang_up: Arc<dyn ConnectionControl> = mailbox.clone();
         let clients = &frontend.clients;
         let Some(client) = clients.open(peer, local, hang_up, now_ms, clients_max) else {

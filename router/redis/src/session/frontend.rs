@@ -18,7 +18,6 @@ use crate::metrics::FrontendMetrics;
 use crate::pubsub::{OutboxLimit, PubSubHub};
 use crate::resp::RequestLimits;
 use crate::tenant_load::TenantLoads;
-use crate::users::acl_log::AclLog;
 use crate::users::Users;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -81,6 +80,8 @@ pub struct Config {
     pub cluster_mode: ClusterMode,
     /// The commands of a connection take effect in their order. Otherwise only those on the same key do.
     pub orders_pipelines: bool,
+    /// The node keeps nothing on disk, and has no cluster. So it refuses to save, and is no sentinel.
+    pub is_throwaway: bool,
 }
 
 /// How far a frontend looks like a node of a Redis Cluster. No mode serves all clients: see docs/reference/redis-cluster.md.
@@ -124,6 +125,7 @@ impl Default for Config {
             policy: RetryPolicy::default(),
             cluster_mode: ClusterMode::default(),
             orders_pipelines: true,
+            is_throwaway: false,
         }
     }
 }
@@ -136,6 +138,12 @@ pub trait NodeServices: Send + Sync {
     /// Appends the node's lines of a section of `INFO`: `server`, `memory`, `stats`, `replication`,
     /// `cluster`, `keyspace` or one of its own. Every line must be true.
     fn info(&self, section: &str, lines: &mut Vec<(String, String)>);
+
+    /// The parameters of `CONFIG GET` that the process was started with, such as `port` and `unixsocket`. They replace the
+    /// frontend's own of the same name.
+    fn parameters(&self) -> Vec<(&'static str, String)> {
+        Vec::new()
+    }
 
     /// Key lookups by the commands of all connections on this node; `None` if they are not counted.
     fn lookups(&self) -> Option<LookupTotals> {
@@ -260,7 +268,6 @@ pub struct RedisFrontend {
     /// Grows after each change of `users`.
     pub(super) users_generation: AtomicU64,
     pub(super) known_layout: MaxDatabaseIndex,
-    pub(super) refusals: AclLog,
     /// Bytes that clients who must log in have used beyond their own.
     pub(crate) unauthenticated_bytes: AtomicUsize,
     pub(super) slow: SlowLog,
@@ -301,7 +308,6 @@ impl RedisFrontend {
             users: Mutex::default(),
             users_generation: AtomicU64::new(0),
             known_layout: MaxDatabaseIndex::default(),
-            refusals: AclLog::default(),
             unauthenticated_bytes: AtomicUsize::new(0),
             slow: SlowLog::default(),
             latency: LatencyMonitor::default(),

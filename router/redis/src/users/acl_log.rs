@@ -1,9 +1,12 @@
-//! `ACL LOG`: the latest commands and logins that this node has refused.
+//! `ACL LOG`: the latest commands and logins that were refused. Each node keeps its own, and the asked node merges those of all.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::command_codec::RespVersion;
+use rangekv_model_redis::command_codec::{decode_command, encode_command, RespVersion};
+use rangekv_model_redis::layout::keys::Database;
+use rangekv_model_redis::number::parse_int;
 use rangekv_model_redis::reply::ReplyWriter;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A refusal is counted in the entry of an equal one, if that is among so many latest entries,
@@ -12,6 +15,8 @@ const GROUPED_ENTRIES: usize = 10;
 const GROUPED_MS: u64 = 60_000;
 /// Longer names are cut.
 const NAME_BYTES_MAX: usize = 1024;
+/// A node adds no further entry to an answer of this size.
+const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 /// A refused action, and its user.
 #[derive(PartialEq, Eq)]
@@ -97,26 +102,68 @@ impl AclLog {
         self.0.lock().counts.get(reason).copied().unwrap_or(0)
     }
 
-    /// The reply with the latest `count` entries.
-    pub fn reply(&self, count: usize, unix_ms: u64, protocol: RespVersion) -> Bytes {
-        let log = self.0.lock();
-        let mut reply = ReplyWriter::new(protocol);
-        reply.array(count.min(log.entries.len()));
-        for entry in log.entries.iter().take(count) {
-            let refusal = &entry.refusal;
-            let (created_ms, updated_ms) = (entry.created_ms, entry.updated_ms);
-            let age_ms = unix_ms.saturating_sub(updated_ms);
-            reply.map(10).bulk(b"count").int(entry.count);
-            reply.bulk(b"reason").bulk(refusal.reason.as_bytes());
-            reply.bulk(b"context").bulk(refusal.context.as_bytes());
-            reply.bulk(b"object").bulk(&refusal.object);
-            reply.bulk(b"username").bulk(&refusal.user);
-            reply.bulk(b"age-seconds").double(age_ms as f64 / 1000.0);
-            reply.bulk(b"client-info").bulk(entry.client.as_bytes());
-            reply.bulk(b"entry-id").int(entry.id);
-            reply.bulk(b"timestamp-created").int(created_ms as i64);
-            reply.bulk(b"timestamp-last-updated").int(updated_ms as i64);
-        }
-        reply.finish()
+    /// The latest `count` entries, encoded for [`reply`].
+    pub fn latest(&self, count: usize) -> Vec<Bytes> {
+        let (log, mut bytes) = (self.0.lock(), 0);
+        let encode = |(place, it): (usize, &AclLogEntry)| {
+            let numbers = [
+                it.updated_ms as i64,
+                place as i64,
+                it.count,
+                it.id,
+                it.created_ms as i64,
+            ];
+            let denial = &it.refusal;
+            let (reason, context) = (denial.reason.as_bytes(), denial.context.as_bytes());
+            let texts = [
+                reason,
+                context,
+                &denial.object,
+                &denial.user,
+                it.client.as_bytes(),
+            ];
+            let numbers = numbers.map(|it| Bytes::from(it.to_string()));
+            let words = [numbers, texts.map(Bytes::copy_from_slice)].concat();
+            encode_command(RespVersion::Resp2, Database::ZERO, &words)
+        };
+        let entries = log.entries.iter().take(count).enumerate().map(encode);
+        let fits = |entry: &Bytes| {
+            bytes += entry.len();
+            bytes - entry.len() < ANSWER_BYTES_MAX
+        };
+        entries.take_while(fits).collect()
     }
+}
+
+/// The reply with the latest `count` of the `entries` of all nodes.
+pub(crate) fn reply(entries: &[Bytes], count: usize, unix_ms: u64, protocol: RespVersion) -> Bytes {
+    let decode = |entry: &Bytes| {
+        let words = decode_command(entry).ok()?.args;
+        let (numbers, texts) = words.split_first_chunk::<5>()?;
+        let numbers: Option<Vec<i64>> = numbers.iter().map(|it| parse_int(it)).collect();
+        Some((
+            <[i64; 5]>::try_from(numbers?).ok()?,
+            texts.first_chunk::<5>()?.clone(),
+        ))
+    };
+    let mut entries = Vec::from_iter(entries.iter().filter_map(decode));
+    entries.sort_by_key(|([updated_ms, place, ..], _)| (Reverse(*updated_ms), *place));
+    entries.truncate(count);
+    let mut reply = ReplyWriter::new(protocol);
+    reply.array(entries.len());
+    for ([updated_ms, _, count, id, created_ms], [reason, context, object, user, client]) in entries
+    {
+        let age_ms = unix_ms.saturating_sub(updated_ms as u64);
+        reply.map(10).bulk(b"count").int(count);
+        reply.bulk(b"reason").bulk(&reason);
+        reply.bulk(b"context").bulk(&context);
+        reply.bulk(b"object").bulk(&object);
+        reply.bulk(b"username").bulk(&user);
+        reply.bulk(b"age-seconds").double(age_ms as f64 / 1000.0);
+        reply.bulk(b"client-info").bulk(&client);
+        reply.bulk(b"entry-id").int(id);
+        reply.bulk(b"timestamp-created").int(created_ms);
+        reply.bulk(b"timestamp-last-updated").int(updated_ms);
+    }
+    reply.finish()
 }

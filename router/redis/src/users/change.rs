@@ -1,6 +1,6 @@
 //! `ACL SETUSER`, `ACL DELUSER` and `CONFIG SET requirepass`, as changes of the records of users.
 
-use super::{record_name, stored, MetadataByName, PasswordHash, Users, DEFAULT};
+use super::{record_name, stored, MetadataByName, PasswordHash, Users, DEFAULT, NODE_PASSWORD};
 use crate::settings::{SettingValues, NEW_CHANNELS};
 use bytes::Bytes;
 use rangekv_model_redis::acl::has_blank;
@@ -115,9 +115,11 @@ impl AclChange {
                 format!("Error in ACL SETUSER modifier '{rule}': {why}")
             })?;
         }
-        if required.is_some() && user.takes_any_password {
+        let is_required = required.is_some()
+            || user.name == DEFAULT && records.keys().any(|it| it.starts_with(NODE_PASSWORD));
+        if is_required && user.takes_any_password {
             return Err(
-                "this node was started with a password, so the user 'default' must keep one".into(),
+                "a node was started with a password, so the user 'default' must keep one".into(),
             );
         }
         records.insert(record_name(&user.name), user.encode());
@@ -137,7 +139,7 @@ fn is_about_passwords(rule: &Bytes) -> bool {
 }
 
 /// Makes one rule of the words of each selector.
-fn join_selectors(mut words: &[Bytes]) -> Result<Vec<Bytes>, Bytes> {
+pub(super) fn join_selectors(mut words: &[Bytes]) -> Result<Vec<Bytes>, Bytes> {
     let mut rules = Vec::new();
     while let Some(first) = words.first() {
         let ends = |word: &Bytes| !first.starts_with(b"(") || word.ends_with(b")");

@@ -4,15 +4,17 @@
 //! and gives its frontend a new [`Users`] after each change.
 //!
 //! A node may be started with a password. The user `default` then needs this password on this node whenever the records
-//! would let `default` in without one. So such a node is never open.
+//! would let `default` in without one. So such a node is never open, even before it has stored its password in the records.
 
 pub(crate) mod acl_log;
 mod change;
+mod directives;
 mod lease;
 pub(crate) mod limit;
 mod user;
 
 pub use change::AclChange;
+pub use directives::{default_takes_any_password, define, require_password};
 pub use lease::MetadataLease;
 pub use limit::RateLimit;
 pub use user::PasswordHash;
@@ -29,6 +31,9 @@ pub type MetadataByName = BTreeMap<String, Bytes>;
 
 /// The user of a new connection. It always exists.
 pub const DEFAULT: &[u8] = b"default";
+
+/// The names of the records with the hashes of the nodes' own passwords begin with this.
+pub const NODE_PASSWORD: &str = "node-password/";
 
 const PREFIX: &str = "redis/";
 
@@ -173,6 +178,19 @@ pub fn default_is_unrestricted(records: &MetadataByName) -> bool {
     user.is_on
         && user.takes_any_password
         && user.rights.root.describe() == new.rights.root.describe()
+}
+
+/// The hashes of the passwords of `default`; `None` = it needs no password.
+pub fn default_passwords(records: &MetadataByName) -> Option<Vec<Bytes>> {
+    let user = stored(records, DEFAULT, 0);
+    (!user.takes_any_password).then(|| user.passwords.into_iter().map(Bytes::from).collect())
+}
+
+/// Makes the password with this hash the only one of `default`.
+pub fn set_default_password(records: &mut MetadataByName, hash: &[u8]) {
+    let mut user = stored(records, DEFAULT, 0);
+    (user.takes_any_password, user.passwords) = (false, vec![PasswordHash(hash.to_vec())]);
+    records.insert(record_name(DEFAULT), user.encode());
 }
 
 /// The user of this name, or else a new one.

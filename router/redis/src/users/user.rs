@@ -30,6 +30,12 @@ impl PasswordHash {
     }
 }
 
+impl From<PasswordHash> for Bytes {
+    fn from(hash: PasswordHash) -> Bytes {
+        hash.0.into()
+    }
+}
+
 impl fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(redacted)")

@@ -31,6 +31,52 @@ fn a_frontend_answers_cluster_but_announces_it_only_if_asked() {
     }
 }
 
+#[test]
+fn tools_that_probe_by_commands_find_a_single_redis() {
+    for (introduction, cluster_mode, is_sentinel, is_cluster) in [
+        (
+            "CLIENT SETNAME redisinsight-common-1",
+            ClusterMode::Answered,
+            false,
+            false,
+        ),
+        (
+            "CLIENT SETNAME redisinsight-common-1",
+            ClusterMode::Announced,
+            false,
+            true,
+        ),
+        (
+            "CLIENT SETINFO lib-name SE.Redis",
+            ClusterMode::Answered,
+            true,
+            false,
+        ),
+        (
+            "CLIENT SETNAME web1(SE.Redis-v2.6.122)",
+            ClusterMode::Answered,
+            true,
+            false,
+        ),
+        (
+            "CLIENT SETINFO lib-name redis-py",
+            ClusterMode::Answered,
+            true,
+            true,
+        ),
+    ] {
+        let config = Config {
+            cluster_mode,
+            ..Config::default()
+        };
+        let mut world = World::with_config(1, 3, Faults::default(), config);
+        assert_eq!(world.ask(introduction), "+OK\r\n");
+        let answers =
+            ["SENTINEL MASTERS", "CLUSTER INFO"].map(|it| !world.ask(it).starts_with('-'));
+        assert_eq!(answers, [is_sentinel, is_cluster], "{introduction}");
+    }
+}
+
 /// A pipeline writes a job, and then its name into a queue. Returns how often the name was there without the job.
 fn overtaken(orders_pipelines: bool) -> usize {
     let config = Config {

@@ -209,7 +209,10 @@ impl Session {
         self.client.update(&self.state, self.holdings(), now_ms);
         let (client, unix_ms) = (self.client.line(now_ms), frontend.node.unix_micros() / 1000);
         let entries_max = frontend.settings.refusals_max();
-        frontend.refusals.add(refusal, client, unix_ms, entries_max);
+        frontend
+            .pubsub
+            .refusals
+            .add(refusal, client, unix_ms, entries_max);
     }
 
     fn log_context(&self) -> &'static str {

@@ -1,6 +1,8 @@
 //! `ACL`: shows and changes the [users](crate::users).
 
+use crate::pubsub::PubSubRequest;
 use crate::session::commands::cluster::LocalNodeTask;
+use crate::session::commands::pubsub::{QuestionOrReply, ReplyFormat};
 use crate::session::commands::{help, integer, unknown_subcommand};
 use crate::session::pipeline::PendingCommand;
 use crate::session::Session;
@@ -26,7 +28,7 @@ const HELP: &[&str] = &[
     "LIST",
     "    Answers the users with their rights.",
     "LOG [<count> | RESET]",
-    "    Answers the commands and logins that this node has refused, or forgets them.",
+    "    Answers the commands and logins that the nodes have refused, or forgets them.",
     "SETUSER <username> [<rule> ...]",
     "    Creates or changes a user, on all nodes.",
     "USERS",
@@ -77,22 +79,26 @@ impl Session {
                 let user = users.get(name).ok_or_else(|| reply::error(&text))?;
                 return dry_run(user, self.state.db.number, command);
             }
-            (b"log", [reset]) if reset.eq_ignore_ascii_case(b"reset") => {
-                self.frontend.refusals.clear();
-                reply.simple("OK")
-            }
-            (b"log", [] | [_]) => {
-                let count = args.get(2).map_or(Ok(LOG_DEFAULT), |it| integer(it))?;
-                let unix_ms = self.frontend.node.unix_micros() / 1000;
-                let log = &self.frontend.refusals;
-                return Ok(log.reply(count.max(0) as usize, unix_ms, protocol));
-            }
             (b"load" | b"save", _) => return Err(reply::error(NO_FILE)),
             (b"help", _) => return Ok(help(protocol, "ACL", HELP)),
-            (b"cat" | b"genpass" | b"log", _) => return wrong(),
+            (b"cat" | b"genpass", _) => return wrong(),
             _ => return Err(unknown_subcommand("ACL", &args[1])),
         };
         Ok(reply.finish())
+    }
+
+    /// The question of `ACL LOG` to all nodes.
+    pub(crate) fn acl_log_question(&self, args: &[Bytes]) -> QuestionOrReply {
+        let count = match &args[2..] {
+            [] => LOG_DEFAULT,
+            [reset] if reset.eq_ignore_ascii_case(b"reset") => {
+                return Ok((PubSubRequest::ResetAclLog, ReplyFormat::Flushed))
+            }
+            [count] => integer(count)?.max(0),
+            _ => return Err(CommandError::subcommand_syntax("ACL", &args[1]).to_reply()),
+        };
+        let format = ReplyFormat::AclLog(count as usize, self.frontend.node.unix_micros() / 1000);
+        Ok((PubSubRequest::AclLog(count as u64), format))
     }
 
     /// The node request of `ACL SETUSER` or `ACL DELUSER`. The error is the reply.

@@ -616,6 +616,11 @@ impl ClientHandle {
         self.seen.lock().user.clone()
     }
 
+    /// Whether the connection came through a Unix socket. As in Redis, its address then has port 0.
+    pub(super) fn is_on_unix_socket(&self) -> bool {
+        self.local_address.ends_with(":0")
+    }
+
     /// The letters that `CLIENT LIST` shows as `flags`.
     pub(super) fn flags(&self, seen: &ClientSnapshot) -> String {
         let (state, holdings) = (&seen.state, &seen.holdings);
@@ -627,6 +632,7 @@ impl ClientHandle {
             ('t', holdings.redirect.is_some()),
             ('R', has_lost_redirect && holdings.redirect.is_some()),
             ('B', holdings.broadcasts),
+            ('U', self.is_on_unix_socket()),
             ('e', state.no_evict),
             ('T', state.no_touch),
         ];

@@ -8,6 +8,7 @@
 //! everywhere and slots do not migrate between nodes.
 
 use super::migrate::{self, Migration};
+use super::server_management::KEEPS_NOTHING;
 use super::slots::SlotMap;
 use super::{arity, debug, functions, help, info, integer, unknown_subcommand};
 use crate::session::jobs::keyspace_scan::{KeyspaceScan, KeyspaceScanJob};
@@ -182,6 +183,9 @@ impl Session {
             CrossNodeCommand::Migrate => {
                 migrate::parse(args, db).map(|job| Request(LocalNodeTask::Migrate(job)))
             }
+            CrossNodeCommand::Save if self.frontend.config.is_throwaway => {
+                Err(reply::error(&format!("ERR SAVE {KEEPS_NOTHING}")))
+            }
             CrossNodeCommand::Save => Ok(Request(LocalNodeTask::Save)),
             CrossNodeCommand::Search(name) => Ok(Request(self.search(name, args, db, protocol))),
             CrossNodeCommand::Shutdown => migrate::shutdown(args).map(Request),
@@ -265,14 +269,33 @@ impl Session {
 
     /// The host under which the client has reached this node.
     pub(super) fn here(&self) -> String {
+        if self.client.is_on_unix_socket() {
+            return "127.0.0.1".into();
+        }
         let address = &self.client.local_address;
         let host = address.rsplit_once(':').map_or("", |(host, _)| host);
         host.trim_matches(['[', ']']).to_owned()
     }
 
+    /// Whether the client is Redis Insight. It takes a server for a sentinel as soon as that answers `SENTINEL`, whatever `INFO` says.
+    pub(super) fn is_redis_insight(&self) -> bool {
+        self.state.name.starts_with("redisinsight")
+    }
+
+    /// Whether the client takes a server for a Redis Cluster as soon as that answers `CLUSTER`, whatever `INFO` says. It would then
+    /// refuse other databases, and keys of several slots. Only its names tell it from a client that wants those answers.
+    fn probes_for_cluster(&self) -> bool {
+        let is_stack_exchange =
+            self.state.lib_name.starts_with("SE.Redis") || self.state.name.contains("(SE.Redis-");
+        self.is_redis_insight() || is_stack_exchange
+    }
+
     /// Refuses a command of Redis Cluster if the frontend is [standalone](ClusterMode::Refused).
     pub(crate) fn as_cluster(&self) -> Result<(), Bytes> {
-        if self.frontend.config.cluster_mode == ClusterMode::Refused {
+        let mode = self.frontend.config.cluster_mode;
+        if mode == ClusterMode::Refused
+            || mode == ClusterMode::Answered && self.probes_for_cluster()
+        {
             return Err(reply::error(
                 "ERR This instance has cluster support disabled",
             ));
@@ -371,6 +394,9 @@ impl Session {
     /// `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`.
     fn wait(&mut self, args: &[Bytes], protocol: RespVersion) -> Result<LocalNodeTask, Bytes> {
         let target = WaitTarget::parse(args).map_err(|error| error.to_reply())?;
+        if self.frontend.config.is_throwaway && target.local.is_some() {
+            return Err(reply::error(&format!("ERR WAITAOF {KEEPS_NOTHING}")));
+        }
         Ok(LocalNodeTask::Wait {
             key: self.last_write.as_ref().map(|it| it.key.clone()),
             replicas: target.replicas,

@@ -150,8 +150,11 @@ impl RedisFrontend {
 }
 
 /// Why a parameter can't be changed.
-fn why_not(name: &str) -> &'static str {
+fn why_not(name: &str, config: &Config) -> &'static str {
     match name {
+        "appendonly" | "appendfsync" if config.is_throwaway => {
+            "this throwaway node keeps nothing on disk"
+        }
         "appendonly" | "appendfsync" => "every write is on disk before it is answered",
         name if BOUNDS.iter().any(|(bound, _)| *bound == name) => {
             "it only decides what OBJECT ENCODING answers"
@@ -256,7 +259,9 @@ impl Session {
         all.extend(BOUNDS.map(|(name, bound)| (name, bound.to_string())));
         let shown = |it: &SettingSpec| (it.name, settings.shown(it, pending));
         all.extend(SettingArea::Redis.settings().map(shown));
-        all.sort_unstable();
+        all.splice(..0, self.frontend.node.parameters());
+        all.sort_by_key(|it| it.0);
+        all.dedup_by_key(|it| it.0);
         all
     }
 
@@ -312,7 +317,7 @@ impl Session {
                 if pair[1].eq_ignore_ascii_case(current.as_bytes()) {
                     continue;
                 }
-                return Err(failed(why_not(&name)));
+                return Err(failed(why_not(&name, &self.frontend.config)));
             };
             let set = values.set(parameter, &pair[1]);
             set.map_err(|why| failed(&why))?;

@@ -48,7 +48,7 @@ pub(crate) struct StatsBaseline {
 }
 
 /// The version of Redis that the frontend reports. Libraries choose their commands by it. From 8.4 on they would send `FT.HYBRID`.
-pub(crate) const REDIS_VERSION: &str = "8.2.0";
+pub const REDIS_VERSION: &str = "8.2.0";
 
 /// Results of key lookups since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -198,6 +198,7 @@ fn own_lines(frontend: &RedisFrontend, section: &str, db: Option<u8>, here: &str
             lines.add("loading", u8::from(node.is_loading()));
             // As `LASTSAVE`.
             lines.add("rdb_last_save_time", node.restore_point_ms() / 1_000);
+            lines.add("aof_enabled", u8::from(!frontend.config.is_throwaway));
             for (name, value) in PERSISTENCE {
                 lines.add(name, value);
             }
@@ -229,11 +230,10 @@ fn own_lines(frontend: &RedisFrontend, section: &str, db: Option<u8>, here: &str
 
 /// A write is synced on a majority before it is answered, a failed sync ends
 /// the process, and no data is saved or rewritten besides.
-const PERSISTENCE: [(&str, &str); 7] = [
+const PERSISTENCE: [(&str, &str); 6] = [
     ("async_loading", "0"),
     ("rdb_changes_since_last_save", "0"),
     ("rdb_bgsave_in_progress", "0"),
-    ("aof_enabled", "1"),
     ("aof_rewrite_in_progress", "0"),
     ("aof_rewrite_scheduled", "0"),
     ("aof_last_write_status", "ok"),
@@ -323,7 +323,7 @@ fn stats(frontend: &RedisFrontend, lines: &mut InfoLines) {
     lines.add("client_output_buffer_limit_disconnections", cut_off);
     lines.add("client_query_buffer_limit_disconnections", too_long);
 
-    let refusals = &frontend.refusals;
+    let refusals = &frontend.pubsub.refusals;
     lines.add("acl_access_denied_auth", refusals.count("auth"));
     lines.add("acl_access_denied_cmd", refusals.count("command"));
     lines.add("acl_access_denied_key", refusals.count("key"));

@@ -24,6 +24,7 @@ use crate::session::pipeline::{
     CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
 };
 use crate::session::{token, Session};
+use crate::users::acl_log;
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::CommandError;
@@ -103,6 +104,8 @@ pub(crate) enum ReplyFormat {
     KillCount(KillReplyRule),
     Names,
     HowManyNames,
+    /// The most entries, and the time in ms since the Unix epoch.
+    AclLog(usize, u64),
     /// The channels that were asked for.
     Counts(Vec<Bytes>),
 }
@@ -290,6 +293,7 @@ impl Session {
                 };
                 Ok((ask, ReplyFormat::Published))
             }
+            BroadcastCommand::AclLog => self.acl_log_question(args),
             BroadcastCommand::KillFunction => Ok((PubSubRequest::KillScripts, ReplyFormat::Killed)),
             BroadcastCommand::Clients => match &args[1].to_ascii_lowercase()[..] {
                 b"kill" => self.kill_question(args, others, now_ms),
@@ -527,6 +531,9 @@ impl ReplyFormat {
             }
             (Self::Flushed | Self::Killed, _) => reply::ok(),
             (Self::HowManyNames, PubSubResponse::Names(names)) => reply::int(names.len() as i64),
+            (Self::AclLog(count, unix_ms), PubSubResponse::Names(entries)) => {
+                acl_log::reply(entries, *count, *unix_ms, protocol)
+            }
             (Self::Names, PubSubResponse::Names(names)) => {
                 let mut out = ReplyWriter::new(protocol);
                 out.bulks(names);

@@ -8,6 +8,7 @@ use super::{help, unknown_subcommand};
 use crate::session::{RedisFrontend, Session};
 use crate::settings::MASTER_NAMES;
 use bytes::Bytes;
+use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_proto::StoreId;
 
@@ -167,6 +168,9 @@ impl Session {
     }
 
     pub(crate) fn sentinel_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
+        if self.frontend.config.is_throwaway || self.is_redis_insight() {
+            return Err(CommandError::unknown_command(args).to_reply());
+        }
         let names = self.frontend.master_names();
         let (view, here) = (self.frontend.node.sentinel(&names), &self.here());
         let typed = String::from_utf8_lossy(args.get(2).map_or(&[], |it| it));

@@ -29,6 +29,8 @@ const SENTINEL_USER: &str = "sentinel";
 const NO_BACKUP: &str = "has nowhere to save to. All answered writes are on disk. For restore points, start the nodes with \
                          --backup-to, or run `rangekv backup create`";
 
+pub(super) const KEEPS_NOTHING: &str = "is not possible: this throwaway node keeps nothing on disk";
+
 impl Session {
     pub(crate) fn server_command(
         &mut self,
@@ -41,6 +43,7 @@ impl Session {
             Err(reply::error(&format!("ERR {name} {why}")))
         };
         match action {
+            ServerCommand::BgSave | ServerCommand::BgRewriteAof if self.frontend.config.is_throwaway => refused(KEEPS_NOTHING),
             ServerCommand::BgSave => match &args[1..] {
                 [how] if !how.eq_ignore_ascii_case(b"schedule") => Err(CommandError::Syntax.to_reply()),
                 [_, _, ..] => Err(CommandError::Syntax.to_reply()),

@@ -397,6 +397,8 @@ impl Session {
             RouterAction::Node(CrossNodeCommand::Search(_)) => !self.login.is_free,
             // They change the connection when they run.
             RouterAction::Broadcast(Clients | Listen(_)) => true,
+            // It must neither show nor remove the refusals of later commands.
+            RouterAction::Broadcast(BroadcastCommand::AclLog) => true,
             RouterAction::Broadcast(Scripts) => !args[1].eq_ignore_ascii_case(b"load"),
             _ => false,
         };

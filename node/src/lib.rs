@@ -9,7 +9,7 @@
 //!   [`redis`] has `WAIT`, `CLUSTER METARAFT` and the strings of the HTTP frontend.
 //! - [`placement`] has both ends of heartbeats. [`sentinel_master`] and [`sentinel`] choose the store to which clients are sent.
 //! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the node's part in backups.
-//!   [`search`] notes in the metadata which databases have indexes.
+//!   [`search`] notes in the metadata which databases have indexes, and [`secrets`] which password the nodes were given.
 //! - [`gc`] and [`eviction`] remove keys in the background. [`flow_control`] delays writes while such work is behind. [`activity`] records the load.
 //! - [`consistency`] compares replicas, and replaces those that differ.
 //! - [`jobs`] is the registry of background jobs, such as backfills and imports.
@@ -41,6 +41,7 @@ pub mod sentinel_master;
 pub mod backups;
 pub mod metadata;
 pub mod search;
+pub mod secrets;
 
 pub mod activity;
 pub mod consistency;

@@ -17,6 +17,7 @@ use crate::jobs::{self, JobRegistry};
 use crate::metadata::MetadataCache;
 use crate::placement::heartbeat::{self, HeartbeatSender, HeartbeatTrigger};
 use crate::placement::PlacementServer;
+use crate::secrets::LocalSecrets;
 use crate::txn_recovery::{self, RecoveryQueue};
 use crate::world::{LocalMachine, World};
 use anyhow::Context;
@@ -115,6 +116,7 @@ pub struct Node {
     pub(crate) gc_turns: GcTurns,
     /// What is wrong with this store.
     pub health: StoreHealthFindings,
+    pub secrets: LocalSecrets,
     /// Whether this node has access keys of its own, from `--dynamo-credentials-file`.
     pub has_own_keys: bool,
 }
@@ -165,6 +167,7 @@ impl Node {
             flow_control: Arc::default(),
             gc_turns: GcTurns::default(),
             health: StoreHealthFindings::default(),
+            secrets: LocalSecrets::default(),
             book: membership.book.clone(),
             shared: parts.shared,
             engine: parts.engine,

@@ -75,6 +75,12 @@ impl Node {
         !self.reaches_majority() && self.heartbeats.silence() > ANSWERED_WITHIN
     }
 
+    /// Whether this node is cut off, and reaches no other store at all.
+    pub fn is_isolated(&self) -> bool {
+        let others = self.stores.others();
+        !others.is_empty() && self.is_cut_off() && !others.into_iter().any(|it| self.reaches(it))
+    }
+
     /// Whether this node may tell subscribers of the name at `index` to move to `store`. A node that is being cut off loses its peers one by one, and takes itself
     /// for the last. Nobody would call those clients back. So it names itself only once the placement driver has chosen a store that it reaches.
     pub fn may_announce(&self, index: usize, store: StoreId) -> bool {

@@ -67,7 +67,9 @@ impl ExportRunner {
     /// Removes what an earlier process has left.
     pub fn new(options: &NodeOptions) -> ExportRunner {
         let directory = options.data_dir.join("export-scratch");
-        remove(&directory);
+        if !options.is_throwaway {
+            remove(&directory);
+        }
         ExportRunner {
             directory: Mutex::new(directory),
             certificates: options.secure.as_ref().map(|it| it.dir.0.clone()),
@@ -83,6 +85,9 @@ impl ExportRunner {
         flags: impl FnOnce(&mut Command, &Path),
         is_wanted: &mut dyn FnMut() -> bool,
     ) -> Result<(Json, Option<File>), String> {
+        if node.is_throwaway {
+            return Err("a throwaway node has no directory in which to make it".into());
+        }
         let directory = loop {
             match self.directory.try_lock_for(POLL_INTERVAL) {
                 Some(directory) => break directory,

@@ -40,6 +40,8 @@ pub struct NodeOptions {
     pub secure: Option<SecureOptions>,
     /// Where everything is kept.
     pub data_dir: PathBuf,
+    /// The node keeps its data in memory, and never touches `data_dir`.
+    pub is_throwaway: bool,
     /// What to do if the data directory is empty. Without effect otherwise.
     pub first_start: FirstStartMode,
     /// Where to look for the others when they can't be found where they were.
@@ -50,6 +52,10 @@ pub struct NodeOptions {
     pub grpc: ListenAddress,
     /// Where Redis clients connect.
     pub redis: ListenAddress,
+    /// A Unix socket at which they connect, too.
+    pub redis_socket: Option<PathBuf>,
+    /// The permission bits of that socket's file.
+    pub redis_socket_mode: u32,
     /// The file with the password of Redis's user `default`; `None` = `RANGEKV_REQUIREPASS` has it, or there is none.
     pub requirepass_file: Option<PathBuf>,
     /// Status page, JSON API and metrics.
@@ -125,12 +131,15 @@ impl Default for NodeOptions {
             role: StoreRole::Store,
             secure: None,
             data_dir: "rangekv-data".into(),
+            is_throwaway: false,
             first_start: FirstStartMode::Single,
             contacts: SeedAddresses::default(),
             audit_log: None,
             requirepass_file: None,
             grpc: local(50051),
             redis: local(6379),
+            redis_socket: None,
+            redis_socket_mode: 0o700,
             http: local(8080),
             http_asked_for: false,
             dynamo: local(8000),
@@ -159,6 +168,19 @@ impl Default for NodeOptions {
 }
 
 impl NodeOptions {
+    /// A throwaway node. A test suite may run many of them, so each takes few threads and little memory for caches.
+    pub fn throwaway() -> Self {
+        NodeOptions {
+            is_throwaway: true,
+            data_dir: crate::files::NO_DIRECTORY.into(),
+            redis_cluster_mode: ClusterMode::Refused,
+            redis_threads: Some(NonZeroUsize::MIN),
+            workers_max: Some(1),
+            cache_bytes: Some(CACHE_BYTES_MIN),
+            ..NodeOptions::default()
+        }
+    }
+
     /// Threads for Redis connections: one per core, for reads that no cache holds. A thread that finds
     /// much to do at once costs less than two that wake each other, so where stores share
     /// a machine each should have its share (docs/design/performance.md "What helped").
@@ -188,8 +210,17 @@ impl NodeOptions {
 
     /// Threads of the runtime: gRPC, HTTP. Half the cores, for that reason.
     pub fn runtime_threads(&self) -> usize {
+        if self.is_throwaway {
+            return 1;
+        }
         threads(2).get()
     }
+}
+
+/// Reads the permission bits of a Unix socket, in octal. The error quotes them.
+pub fn socket_mode(typed: &str) -> Result<u32, String> {
+    let mode = u32::from_str_radix(typed, 8).ok().filter(|it| *it <= 0o777);
+    mode.ok_or_else(|| format!("'{typed}' are no permissions in octal, such as 770"))
 }
 
 /// One thread for so many cores.

@@ -31,6 +31,8 @@ pub struct RunningNode {
     pub exports: ExportRunner,
     /// Whether the node was started with `--backup-to`.
     pub has_backup_target: bool,
+    /// Whether it keeps its data in memory only.
+    pub is_throwaway: bool,
     /// The worker's mailbox.
     pub mailbox: Arc<Mailbox>,
     /// Links that the worker reads.

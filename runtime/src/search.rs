@@ -76,8 +76,12 @@ pub struct SearchService {
 
 impl SearchService {
     /// Shards may take `memory_bytes`, and have their files in `directory`.
-    pub fn new(journals: StoreJournals, directory: PathBuf, memory_bytes: usize) -> SearchService {
-        let indexes = StoreIndexes::new(Box::new(journals), Some(directory), memory_bytes);
+    pub fn new(
+        journals: StoreJournals,
+        directory: Option<PathBuf>,
+        memory_bytes: usize,
+    ) -> SearchService {
+        let indexes = StoreIndexes::new(Box::new(journals), directory, memory_bytes);
         SearchService {
             indexes: Arc::new(indexes),
             coordinator: SearchCoordinator::new(rand::random()),

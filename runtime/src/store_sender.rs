@@ -2,7 +2,7 @@
 
 use super::fair_share::WorkOwner;
 use super::memory::MemoryMonitor;
-use super::transport::{LinkIndex, Transport};
+use super::transport::{LinkIndex, Transport, FRONTENDS};
 use super::worker_threads::disk_reads::DiskWaitTime;
 use super::worker_threads::evaluation_pool::EvaluationPool;
 use super::worker_threads::mailbox::Mailbox;
@@ -78,7 +78,11 @@ impl StoreSender for NodeStoreSender {
     }
 
     fn send_calls(&self, store: StoreId, calls: &mut Vec<OutgoingCall>) {
-        self.pass_on(store, calls.drain(..));
+        let mut send = || self.pass_on(store, calls.drain(..));
+        if self.way < FRONTENDS {
+            return send();
+        }
+        self.mailbox.send_and_run(send);
     }
 
     fn read_local(

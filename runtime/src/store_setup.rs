@@ -17,7 +17,7 @@ use super::worker_threads::ballast::Ballast;
 use super::worker_threads::catch_up::CatchUpThreads;
 use super::worker_threads::disk_reads::PrefetchQueue;
 use super::worker_threads::disk_space::{self, DiskSpaceMonitor};
-use super::worker_threads::driver;
+use super::worker_threads::driver::{self, WorkerDriver};
 use super::worker_threads::evaluation_pool::EvaluationPool;
 use super::worker_threads::log_sync::LogSyncThreads;
 use super::worker_threads::mailbox::{mailbox, Mailbox, MailboxLimits, MailboxReceiver};
@@ -93,7 +93,7 @@ impl PreparedStore {
             .start(self.frontends, self.running.process.runtime.clone())
             .context("the watchdog's thread")?;
         let stores = self.running.stores.clone();
-        let (mut worker, rounds) = (self.worker, self.rounds);
+        let (mut worker, rounds) = (self.worker, Arc::new(self.rounds));
         let (workers, inbox) = (self.workers, self.inbox);
         let metrics = stores.shared.metrics.clone();
         let warming =
@@ -106,9 +106,17 @@ impl PreparedStore {
                 let pool = WorkerPool::start(scope, &mut worker, workers, &rounds, busy);
                 let pool =
                     pool.unwrap_or_else(|e| rangekv_store::fatal("starting the workers", &e));
-                driver::run(&mut worker, inbox, &ports, warming, &rounds, pool, &pulse);
-            });
-            worker
+                let driver = WorkerDriver {
+                    worker,
+                    inbox,
+                    warming,
+                    rounds: rounds.clone(),
+                    pool,
+                    pulse,
+                    state: Default::default(),
+                };
+                driver::run(driver, &ports)
+            })
         };
         let thread = std::thread::Builder::new().name("worker".into()).spawn(run);
         thread.context("the worker's thread")
@@ -127,7 +135,11 @@ pub async fn prepare(
     rangekv_model::time_budget::set_clock(clock::mono_ns);
     rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
     let (member, reserve) = (membership.clone(), options.disk_reserve_bytes);
-    let opened = tokio::task::spawn_blocking(move || open(&member, memory, reserve)).await??;
+    let opened = if options.is_throwaway {
+        open_store::open_in_memory(membership, memory)?
+    } else {
+        tokio::task::spawn_blocking(move || open(&member, memory, reserve)).await??
+    };
     witness::confirm_start(&**process, membership, &options.contacts).await?;
     assemble((opened, memory), membership, options, process, background)
 }
@@ -179,12 +191,14 @@ fn assemble(
     spawn_all(node.membership_tasks(options.contacts.clone()), background);
     spawn_all(vec![Box::pin(witness::keep(node.clone()))], background);
     background.spawn(forever(stores.memory.clone().run()));
-    background.spawn(forever(machine.disk.clone().run(
-        mailbox.clone(),
-        node.engine.clone(),
-        options.disk_reserve_bytes,
-        options.log_history_bytes,
-    )));
+    if !options.is_throwaway {
+        background.spawn(forever(machine.disk.clone().run(
+            mailbox.clone(),
+            node.engine.clone(),
+            options.disk_reserve_bytes,
+            options.log_history_bytes,
+        )));
+    }
     let (hub, pubsub) = publish(&stores, &node)?;
     let running = Arc::new(RunningNode {
         snapshots: SnapshotReceiver::new(options, &node, &machine, snapshots.clone()),
@@ -193,6 +207,7 @@ fn assemble(
         tracer: machine.tracer.clone(),
         exports: ExportRunner::new(options),
         has_backup_target: options.backup.is_some(),
+        is_throwaway: options.is_throwaway,
         search: opened.search,
         metrics: Default::default(),
         worker: ports.entrance().clone(),
@@ -370,7 +385,11 @@ fn transports(
     let machine = Arc::new(RealMachine {
         mailbox: mailbox.clone(),
         transport: transport.clone(),
-        disk: DiskSpaceMonitor::new(membership.path()).context("the free space of the disk")?,
+        disk: if options.is_throwaway {
+            DiskSpaceMonitor::without_disk()
+        } else {
+            DiskSpaceMonitor::new(membership.path()).context("the free space of the disk")?
+        },
         cpu: Default::default(),
         backup_pages: RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox.clone()),
         data_dir: membership.path().into(),

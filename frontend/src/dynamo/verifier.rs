@@ -18,7 +18,7 @@ use rangekv_router_dynamo::access::{Grant, RequestPermissions};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_runtime::memory::MemoryBudgets;
 use rangekv_runtime::running_node::RunningNode;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +60,18 @@ impl SignatureVerifier {
             all: Mutex::default(),
             memory_budget: Semaphore::new(UNVERIFIED_BYTES_MAX.min(for_requests)),
         })
+    }
+
+    /// A hash of the ids and secrets in the file; empty = there is no file.
+    pub fn hash_of_file(&self) -> String {
+        let line = |(id, key): (&String, &Option<Arc<SigningCredential>>)| {
+            Some(format!("{id}\n{}\n", key.as_ref()?.secret))
+        };
+        let lines = BTreeSet::from_iter(self.of_file.iter().filter_map(line));
+        match String::from_iter(lines) {
+            none if none.is_empty() => none,
+            keys => sha256(keys.as_bytes()),
+        }
     }
 
     /// Returns the JSON of a request, if the frontend is open or the signature is right. `access` is set as soon as the

@@ -224,6 +224,7 @@ impl Internal for InterStoreService {
             None => membership.describe(),
         };
         identity.refusal = refusal.unwrap_or_default();
+        identity.is_isolated = self.here.running.get().is_some_and(|it| it.is_isolated());
         Ok(Response::new(identity))
     }
 

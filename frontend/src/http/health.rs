@@ -3,7 +3,7 @@
 //! A store is healthy if its process can work: its worker makes progress and its disk accepts
 //! writes. A store is ready if clients can use it. A healthy store is not ready while it waits for
 //! its place in a cluster, until its replicas have caught up after a start, while its memory is short, after its certificate
-//! has ended, or while it is stopping. Replicas that fall behind later don't count here: under too much load every store may have some, and a
+//! has ended, while it reaches no other store, or while it is stopping. Replicas that fall behind later don't count here: under too much load every store may have some, and a
 //! load balancer would be left without any store.
 //!
 //! These answers are about one process. `/health/detailed` also lists the cluster's [checks](rangekv_node::health), which don't change its status.
@@ -46,6 +46,8 @@ pub struct ReadinessState {
     pub memory_short: Option<String>,
     /// Whether clients refuse the store's certificate, because it has ended.
     pub certificate_ended: bool,
+    /// Whether the store reaches none of the others.
+    pub isolated: bool,
     /// Whether the cluster has accepted this store since the process started.
     pub registered: bool,
     /// The store's replicas have yet to catch up, since the process started.
@@ -70,6 +72,7 @@ impl ReadinessState {
             disk_full: node.disk.failure(),
             memory_short: node.stores.memory.failure(),
             certificate_ended: findings.iter().any(|it| *it.kind == CERTIFICATE_ENDED),
+            isolated: node.is_isolated(),
             registered: state.registered.load(Ordering::Relaxed),
             catching_up: (!state.caught_up.load(Ordering::Relaxed)).then(|| *state.behind.lock()),
             ranges_known: node.cache.snapshot().cache.routes().len(),
@@ -91,6 +94,9 @@ impl ReadinessState {
         obstacles.extend(self.memory_short.clone());
         if self.certificate_ended {
             obstacles.push("its certificate has ended".into());
+        }
+        if self.isolated {
+            obstacles.push("it reaches none of the other stores".into());
         }
         match self.store {
             None => {

@@ -23,13 +23,18 @@ use tokio::runtime::Handle;
 pub struct RedisInfoProvider {
     node: Arc<RunningNode>,
     runtime: Handle,
+    parameters: Vec<(&'static str, String)>,
 }
 
 impl RedisInfoProvider {
-    /// Node requests run on this thread's runtime.
-    pub fn new(node: Arc<RunningNode>) -> Self {
+    /// Node requests run on this thread's runtime. `parameters` are those of [`NodeServices::parameters`].
+    pub fn new(node: Arc<RunningNode>, parameters: Vec<(&'static str, String)>) -> Self {
         let runtime = Handle::current();
-        RedisInfoProvider { node, runtime }
+        RedisInfoProvider {
+            node,
+            runtime,
+            parameters,
+        }
     }
 }
 
@@ -45,6 +50,10 @@ impl NodeServices for RedisInfoProvider {
         let series = (kind, db.to_string(), String::from_utf8_lossy(user).into());
         self.node
             .note_deletion(series, count, Duration::from_micros(began_us), flush_point);
+    }
+
+    fn parameters(&self) -> Vec<(&'static str, String)> {
+        self.parameters.clone()
     }
 
     fn cluster(&self) -> ClusterView {
@@ -150,8 +159,8 @@ impl NodeServices for RedisInfoProvider {
                     line("executable", program.display().to_string());
                 }
                 let uptime = node.process.started.elapsed().as_secs();
-                let port = node.membership.addresses.redis.rsplit(':').next();
-                line("tcp_port", port.unwrap_or_default().to_owned());
+                let address = node.membership.addresses.redis.rsplit_once(':');
+                line("tcp_port", address.map_or("0", |it| it.1).to_owned());
                 line("uptime_in_seconds", uptime.to_string());
                 line("uptime_in_days", (uptime / 86_400).to_string());
                 if !self.zone().is_empty() {
@@ -160,7 +169,10 @@ impl NodeServices for RedisInfoProvider {
                 line("rangekv_cluster", format!("{:016x}", node.identity.cluster));
                 line("rangekv_store", node.identity.store.to_string());
                 line("rangekv_node", node.identity.name.clone());
-                line("rangekv_grpc", node.membership.addresses.grpc.clone());
+                line("rangekv_throwaway", u8::from(node.is_throwaway).to_string());
+                if !node.is_throwaway {
+                    line("rangekv_grpc", node.membership.addresses.grpc.clone());
+                }
             }
             "memory" => memory(lines),
             "cpu" => {

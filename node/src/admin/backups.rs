@@ -110,6 +110,7 @@ impl ClusterAdmin<'_> {
                 added.users.retain(|name, _| closed_scopes::is_user(name));
                 let add = |records: &mut closed_scopes::MetadataEntries| {
                     records.extend(added.users.clone());
+                    crate::secrets::close_default_user(records, None);
                     let more = u32::from(settings::last_database(records)) + 2..=256;
                     if more.contains(&added.databases) {
                         let count = added.databases.to_string().into();

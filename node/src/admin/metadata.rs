@@ -3,18 +3,24 @@
 use super::failure::AdminError;
 use super::{read_state, ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
 use crate::metadata::lease;
+use crate::secrets::{close_default_user, read_password};
 use bytes::Bytes;
 use rangekv_proto::internal::MetadataSet;
 use rangekv_router_redis::users;
 use std::collections::BTreeMap;
 
 impl ClusterAdmin<'_> {
-    /// Undoes all changes of Redis's user `default`, for administrators who have locked themselves out.
+    /// Undoes all changes of Redis's user `default`, for administrators who have locked themselves out. In the same write, the user
+    /// gets the password in this node's file, or else that of another node.
     pub async fn reset_default_user(&self) -> Result<(), AdminError> {
-        let name = users::record_name(users::DEFAULT);
-        self.change_metadata(|records| Ok(records.remove(&name)))
-            .await
-            .map(drop)
+        let refused = |why| AdminError::Refused(format!("{}: {why}", self.node.identity.name));
+        let password = read_password(self.node).await.map_err(refused)?;
+        self.change_metadata(|records| {
+            records.remove(&users::record_name(users::DEFAULT));
+            close_default_user(records, password.clone());
+            Ok(())
+        })
+        .await
     }
 
     /// Changes the metadata by `edit`, which is called again if another change came first. Returns when all nodes

@@ -6,7 +6,7 @@ use super::{placement_state, read_state, ClusterAdmin, CALL_TIME_MAX};
 use rangekv_proto::internal::placement_command::{Kind, SetConfig};
 use rangekv_proto::internal::{MetadataSet, PlacementState};
 use rangekv_proto::settings::{
-    SettingArea, SettingSpec as Row, SettingValues, DATABASES, SETTINGS,
+    SettingArea, SettingSpec as Row, SettingValues, DATABASES, LOG_LEVEL, SETTINGS,
 };
 
 impl ClusterAdmin<'_> {
@@ -19,12 +19,12 @@ impl ClusterAdmin<'_> {
 
     /// The setting called `name`.
     pub async fn setting(self, name: &str) -> Result<Setting, AdminError> {
-        find(self.settings().await?, name)
+        find(self.settings().await?, canonical(name))
     }
 
     /// Changes a setting, at once and for all stores; the setting as it is then.
     pub async fn set(self, name: &str, value: &str) -> Result<Setting, AdminError> {
-        if let Some(row) = SettingArea::Redis.find(name) {
+        if let Some(row) = SettingArea::Redis.find(canonical(name)) {
             return self.set_for_redis(row, value).await;
         }
         let set = SetConfig {
@@ -61,6 +61,14 @@ pub fn settings(state: &PlacementState, metadata: &MetadataSet) -> Vec<Setting> 
     let mut all = Vec::from_iter(SETTINGS.iter().map(|row| shown(row, &values)));
     all.sort_by(|a, b| a.name.cmp(&b.name));
     all
+}
+
+/// The setting that Redis calls `loglevel` also has a name in the style of the others.
+fn canonical(name: &str) -> &str {
+    match name {
+        "log-level" => LOG_LEVEL.name,
+        name => name,
+    }
 }
 
 fn shown(row: &Row, values: &SettingValues) -> Setting {

@@ -144,6 +144,14 @@ checks! {
         "a certificate, a key, a token or `revoked` in a node's directory of `--secure` has been unreadable or faulty for three seconds",
         "nothing, if it is a certificate: the node keeps the earlier one. But the node would not start again",
         "mend the file that is named, or give it to the user that the node runs as. No restart is needed";
+    CERTIFICATE_LACKS_HOST = "certificate-lacks-host", Urgent,
+        "a node's certificate is not valid for the host of an address that the node advertises to clients",
+        "those that connect to this address and verify the certificate refuse the node",
+        "`rangekv cert create-node DIR STORE HOST…` with all its hosts, and copy the files";
+    PASSWORD_DIFFERS = "password-differs", Urgent,
+        "the Redis password in a node's file or variable is none of those that the cluster accepts, or the file can't be read",
+        "all nodes accept the same passwords, but those who use this one get `WRONGPASS`",
+        "put the cluster's password into the file. Or have the cluster accept the new one too: `redis-cli ACL SETUSER default '>NEW'`";
     ACCESS_KEYS_DIFFER = "access-keys-differ", Urgent,
         "a node was started with other access keys in its `dynamo-credentials` than most nodes, or without that file",
         "a DynamoDB key works only at some nodes. A node without any key serves everybody",
@@ -180,14 +188,6 @@ checks! {
         "the certificate of a node, or of its authority, ends within 30 days",
         "nothing yet. Afterwards they can't connect",
         "`rangekv cert create-node DIR STORE HOST`, and copy the files. Renew the clients' certificates, too. If `ca.crt` ends, begin with `rangekv cert rotate-ca DIR`";
-    CERTIFICATE_LACKS_HOST = "certificate-lacks-host", Warning,
-        "a node's certificate is not valid for the host of an address that the node advertises to clients",
-        "those that connect to this address and verify the certificate refuse the node",
-        "`rangekv cert create-node DIR STORE HOST…` with all its hosts, and copy the files";
-    PASSWORD_DIFFERS = "password-differs", Warning,
-        "the Redis password in a node's file or variable is none of those that the cluster accepts, or the file can't be read",
-        "all nodes accept the same passwords, but those who use this one get `WRONGPASS`",
-        "put the cluster's password into the file. Or have the cluster accept the new one too: `redis-cli ACL SETUSER default '>NEW'`";
     BACKUP_FAILING = "backup-failing", Warning,
         "the continuous backup, or a job for a table's backup or restore, fails",
         "nothing",

@@ -25,11 +25,18 @@ struct DiskDataDirFiles {
 impl DataDir {
     /// Fails if this program can't read the IDENTITY of `path`, or does not support its cluster version. Writes nothing.
     pub fn check_version(path: &Path) -> Result<(), DataDirError> {
+        Self::open_read_only(path).map(drop)
+    }
+
+    /// Reads the directory at `path` without its lock; `None` = it belongs to nobody yet. The caller must write nothing.
+    pub fn open_read_only(path: &Path) -> Result<Option<Self>, DataDirError> {
         let directory = DiskDataDirFiles {
             path: path.to_path_buf(),
             _lock: None,
         };
-        read_owner(&directory, ClusterVersion::CURRENT).map(drop)
+        let owner = read_owner(&directory, ClusterVersion::CURRENT)?;
+        let read = |_| DataDir::read(Arc::new(directory), ClusterVersion::CURRENT, 0);
+        owner.map(read).transpose()
     }
 
     /// Opens `path`, creating it if need be, and locks it.

@@ -3,6 +3,7 @@
 //! A token counts before a certificate: a proxy may have the certificate, and pass on the tokens of its users. A node
 //! that serves plain connections lets a caller without either do everything. Every refusal goes to the audit log.
 
+use super::certificate_info::CertificateInfo;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
 use parking_lot::RwLock;
@@ -57,8 +58,10 @@ pub struct AccessControl {
     pub tls: Option<Arc<TlsContext>>,
     /// What needs neither TLS nor a role.
     pub public: Vec<PublicEndpoint>,
-    /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
-    pub certificate_ends_ms: RwLock<Option<u64>>,
+    /// The node's certificate in use; `None` = it has none.
+    pub certificate: RwLock<Option<CertificateInfo>>,
+    /// The faults that the last reading of the directory has found. None quotes a secret.
+    pub faults: RwLock<Vec<String>>,
     pub(super) tokens: RwLock<AuthTokenTable>,
 }
 

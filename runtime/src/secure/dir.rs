@@ -2,13 +2,13 @@
 //!
 //! The directory is flat, so that it can be a secret of Kubernetes or the credentials of a systemd unit.
 
+use super::certificate_info::CertificateInfo;
 use anyhow::{bail, Context};
 use rangekv_net::tls::{Certificates, Principal, Role};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{fchown, DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use x509_parser::pem::Pem as Block;
 
 /// The certificates of the authorities that are trusted, the newest first.
 pub const CA: &str = "ca.crt";
@@ -48,19 +48,9 @@ impl PemFiles {
         Certificates::from_pem(self.authorities.as_bytes(), own).context(self.source.clone())
     }
 
-    /// When the first certificate of the own chain ends, or else its authority, in ms since the Unix epoch. `None` = there is no chain.
-    pub fn ends_ms(&self) -> Option<u64> {
-        let blocks =
-            |text: &str| Vec::from_iter(Block::iter_from_buffer(text.as_bytes()).flatten());
-        let (chain, authorities) = (blocks(&self.own.as_ref()?.0), blocks(&self.authorities));
-        let chain = Vec::from_iter(chain.iter().filter_map(|it| it.parse_x509().ok()));
-        let issuer = chain.last()?.issuer();
-        let authorities = authorities.iter().filter_map(|it| it.parse_x509().ok());
-        let authorities = authorities.filter(|it| it.subject() == issuer);
-        let authority_end = authorities.map(|it| it.validity().not_after).max();
-        let ends = chain.iter().map(|it| it.validity().not_after);
-        let end = ends.chain(authority_end).min()?;
-        Some(end.timestamp().max(0).unsigned_abs() * 1_000)
+    /// Describes the own certificate; `None` = there is none.
+    pub fn describe(&self) -> Option<CertificateInfo> {
+        CertificateInfo::of(&self.own.as_ref()?.0, &self.authorities)
     }
 }
 
@@ -105,7 +95,8 @@ impl SecureDir {
         Ok(names)
     }
 
-    /// Replaces the file `name` in one step, durably. Only the owner can read it, unless it is a certificate.
+    /// Replaces the file `name` in one step, durably. Only the owner can read a new one, unless it is a certificate. When root replaces
+    /// a file, it keeps its owner and mode, so that a node can read its renewed key.
     pub fn write(&self, name: &str, text: &str) -> anyhow::Result<()> {
         let path = self.path(name);
         let write = || {
@@ -120,6 +111,10 @@ impl SecureDir {
                 .create_new(true)
                 .mode(mode)
                 .open(&draft)?;
+            if let (true, Ok(old)) = (rustix::process::geteuid().is_root(), fs::metadata(&path)) {
+                fchown(&file, Some(old.uid()), Some(old.gid()))?;
+                file.set_permissions(old.permissions())?;
+            }
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
             fs::rename(&draft, &path)?;

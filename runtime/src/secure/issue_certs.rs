@@ -1,5 +1,6 @@
 //! Makes an authority, certificates and secrets. Keys are ECDSA P-256, which every client knows.
 
+use super::certificate_info::CertificateInfo;
 use super::dir::{
     stem, SecureDir, ADMIN, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD, REVOKED, TOKEN,
 };
@@ -22,7 +23,10 @@ pub const AUTHORITY_DAYS: u32 = 3650;
 /// Certificates are valid from a day ago, for machines whose clocks are behind.
 const DAY: Duration = Duration::from_secs(86_400);
 /// Every node's certificate is valid for these hosts, too.
-const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+pub const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// Before the name of the authority's copy of a certificate that was written to another directory.
+const ISSUED: &str = "issued.";
 
 /// Makes an authority and the first administrator's certificate and secrets. Fails if `dir` has an authority.
 pub fn create_authority(dir: &SecureDir) -> anyhow::Result<()> {
@@ -120,8 +124,27 @@ pub fn create_certificate(
             out.write(&name, &dir.read(&name)?)?;
         }
     }
-    out.write(&format!("{}.key", stem(principal)), &key)?;
-    out.write(&format!("{}.crt", stem(principal)), &certificate)
+    let (stem, copy) = (stem(principal), format!("{ISSUED}{}.crt", stem(principal)));
+    if out != dir || dir.has(&copy)? {
+        dir.write(&copy, &certificate)?;
+    }
+    out.write(&format!("{stem}.key"), &key)?;
+    out.write(&format!("{stem}.crt"), &certificate)
+}
+
+/// The last certificate that was made under the name of `principal`, whose role only tells a node from a client.
+pub fn earlier_certificate(
+    dir: &SecureDir,
+    out: &SecureDir,
+    principal: &Principal,
+) -> anyhow::Result<Option<CertificateInfo>> {
+    for (dir, prefix) in [(dir, ISSUED), (out, ""), (dir, "")] {
+        let name = format!("{prefix}{}.crt", stem(principal));
+        if dir.has(&name)? {
+            return Ok(CertificateInfo::of(&dir.read(&name)?, ""));
+        }
+    }
+    Ok(None)
 }
 
 /// Makes a token for `principal`, which replaces an earlier one. Returns the name of its file.

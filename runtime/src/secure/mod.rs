@@ -4,9 +4,11 @@
 //! about requests. TLS itself is in `net/`.
 
 pub mod access;
+pub mod certificate_info;
 pub mod dir;
 pub mod issue_certs;
 pub mod login;
+pub mod marker;
 pub mod reload;
 
 use access::PublicEndpoint;

@@ -1,6 +1,6 @@
 //! Reads a node's certificates, tokens and revocations at its start, and again every second and on SIGHUP.
 //!
-//! At the start, any fault in the files ends the process. Later, a fault is logged and harms nothing else: the node
+//! At the start, any fault in the files ends the process. Later, a fault fails a health check and harms nothing else: the node
 //! keeps its certificates until the new ones are whole, and a faulty token does not keep a removed one valid.
 
 use super::access::{AccessControl, AuthTokenTable};
@@ -38,7 +38,7 @@ impl CredentialWatcher {
         let access = Arc::new(AccessControl {
             tls: Some(tls.clone()),
             public: options.public.clone(),
-            certificate_ends_ms: pem.ends_ms().into(),
+            certificate: pem.describe().into(),
             ..AccessControl::default()
         });
         let mut watch = CredentialWatcher {
@@ -94,6 +94,7 @@ impl CredentialWatcher {
             self.read_revoked(&mut faults),
         ];
         faults.extend(parts.into_iter().filter_map(Result::err));
+        *self.access.faults.write() = faults.iter().map(crate::with_causes).collect();
         faults
     }
 
@@ -101,7 +102,7 @@ impl CredentialWatcher {
         let pem = self.dir.pem(Some(&stem(&self.me)))?;
         if pem != self.pem {
             self.tls.replace(certificates_of(&self.me, &pem)?);
-            *self.access.certificate_ends_ms.write() = pem.ends_ms();
+            *self.access.certificate.write() = pem.describe();
             self.pem = pem;
             tracing::info!("new certificates are in use");
         }

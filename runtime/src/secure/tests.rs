@@ -330,7 +330,13 @@ fn a_node_knows_when_its_certificate_or_the_authority_ends() {
     ours.tls("store/n1", false);
     let mut watch = ours.watch("store/n1").unwrap();
     let days_left = |watch: &CredentialWatcher| {
-        let ends_ms = watch.access.certificate_ends_ms.read().unwrap();
+        let ends_ms = watch
+            .access
+            .certificate
+            .read()
+            .clone()
+            .unwrap()
+            .usable_until_ms();
         (ends_ms - crate::clock::wall_ms()).div_ceil(DAY.as_millis() as u64)
     };
     assert_eq!(days_left(&watch), 2);

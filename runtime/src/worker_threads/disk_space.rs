@@ -48,6 +48,14 @@ impl DiskSpaceMonitor {
         Ok(Arc::new(watch))
     }
 
+    /// For a throwaway node, whose memory stands in for a disk. It must not be [run](Self::run).
+    pub fn without_disk() -> Arc<Self> {
+        Arc::new(DiskSpaceMonitor {
+            free_bytes: AtomicU64::new(crate::procfs::usable_memory().unwrap_or(1 << 30)),
+            ..DiskSpaceMonitor::default()
+        })
+    }
+
     /// Bytes that this process may still write.
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed)

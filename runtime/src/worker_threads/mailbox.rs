@@ -24,7 +24,7 @@ use rangekv_store::metrics::{Metrics, Refusal};
 use rangekv_store::worker::stall::{is_turned_away, turn_away};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Messages of transactions up to this size may exceed the limits by as many again. Most of them end locks for which requests wait.
 const SHORT_BYTES: usize = 256;
@@ -55,10 +55,15 @@ impl Default for MailboxLimits {
     }
 }
 
+/// Does the work of the sleeping consumer on the caller's thread. Returns whether the consumer has
+/// [fallen asleep](MailboxReceiver::fall_asleep) again; otherwise the caller must wake it.
+pub type ConsumerTurn = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// The producers' end.
 pub struct Mailbox {
     queue: Mutex<MailboxContents>,
     waker: Arc<Waker>,
+    turn: OnceLock<ConsumerTurn>,
     limits: MailboxLimits,
     /// Requests that wait for the consumer's secondary workers, and their bytes.
     passed_on: [AtomicUsize; 2],
@@ -120,6 +125,7 @@ pub fn mailbox(
     let mailbox = Arc::new(Mailbox {
         queue: Mutex::default(),
         waker,
+        turn: OnceLock::new(),
         limits,
         metrics,
         is_behind: AtomicBool::new(false),
@@ -235,6 +241,21 @@ impl Mailbox {
         }
         refused.dedup_by(|a, b| Arc::ptr_eq(&a.0, &b.0));
         refused.iter().for_each(|(sink, _)| sink.nudge());
+    }
+
+    /// From now on, [`send_and_run`](Self::send_and_run) calls `turn` instead of waking the consumer.
+    pub fn let_senders_run(&self, turn: ConsumerTurn) {
+        self.turn.get_or_init(|| turn);
+    }
+
+    /// Calls `send`, which may add events. The caller must hold no lock that the consumer takes, because it may do the consumer's work.
+    pub fn send_and_run(&self, send: impl FnOnce()) {
+        let is_asleep = |_: &_| std::mem::take(&mut self.queue.lock().asleep);
+        let turn = self.turn.get().filter(is_asleep);
+        send();
+        if turn.is_some_and(|turn| !turn()) {
+            self.waker.wake();
+        }
     }
 
     /// Says whether the consumer is stuck.

@@ -17,22 +17,24 @@ use rangekv_node::identity::replacement::ReplacementRecord;
 use rangekv_node::placement::notifying_model::NotifyingPlacementModel;
 use rangekv_proto::{EvaluatorId, StoreId};
 use rangekv_store::config::{Config, ElectionTimeoutSource};
+use rangekv_store::engine::mem::VolatileEngine;
 use rangekv_store::engine::record_cache::CachedEngine;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::statistics::{StatisticsEngine, SummaryCache};
 use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::journal::StoreJournals;
-use rangekv_store::log::disk::{FileDisk, PinnedFiles};
+use rangekv_store::log::disk::{FileDisk, LogDisk, NullDisk, PinnedFiles};
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::inspection::inspect;
 use rangekv_store::worker::{Evaluators, Worker};
+use std::path::PathBuf;
 use std::sync::{mpsc, Arc};
 use tokio::sync::Notify;
 
 /// A thread scans all cached records after a replica has gone or got a snapshot: some tens of milliseconds.
-const RECORDS_BYTES_MAX: u64 = 128 << 20;
+const RECORDS_BYTES_MAX: usize = 128 << 20;
 
 /// A store over its data, not yet running.
 pub struct OpenedStore {
@@ -60,38 +62,84 @@ pub struct OpenedStore {
     pub is_new: bool,
 }
 
+/// The shares of the caches, bytes. A quarter, up to [`RECORDS_BYTES_MAX`], is for single records that are read again and again,
+/// an eighth for scans, and the rest for blocks of files, with their indexes and filters.
+struct CacheShares {
+    records: usize,
+    spans: usize,
+    summaries: usize,
+    expiries: usize,
+    blocks: usize,
+}
+
+impl CacheShares {
+    fn of(memory: &MemoryBudgets) -> anyhow::Result<Self> {
+        let all = usize::try_from(memory.cache)?;
+        let records = (all / 4).min(RECORDS_BYTES_MAX);
+        let (spans, summaries, expiries) = (all / 8, records / 4, all / 10);
+        Ok(CacheShares {
+            records,
+            spans,
+            summaries,
+            expiries,
+            blocks: all - records - spans - summaries - expiries,
+        })
+    }
+}
+
 /// Opens the data of a store that is a member of a cluster, and creates its initial ranges if that was
-/// not done yet. Blocks on the disk. A quarter of the caches, up to [`RECORDS_BYTES_MAX`], is for single
-/// records that are read again and again, an eighth for scans, and the rest for blocks of files, with their indexes and filters.
+/// not done yet. Blocks on the disk.
 pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<OpenedStore> {
-    let me = membership
-        .identity()
-        .context("a store that is no member holds no data")?;
     let (state, log) = membership.with_data(|data| (data.state(), data.log()));
     let records = inspect(&state, &log)?;
     membership.with_data(|data| data.check_state(&records))?;
-    let records_bytes = (memory.cache / 4).min(RECORDS_BYTES_MAX);
-    let (recent_bytes, expiries_bytes) = (records_bytes / 4, memory.cache / 10);
-    let spans_bytes = memory.cache / 8;
+    let shares = CacheShares::of(&memory)?;
     let config = RocksConfig {
-        block_cache_bytes: usize::try_from(
-            memory.cache - records_bytes - spans_bytes - recent_bytes - expiries_bytes,
-        )?,
+        block_cache_bytes: shares.blocks,
         memtable_bytes: usize::try_from(memory.memtable)?,
         ..RocksConfig::default()
     };
     let rocks = Arc::new(RocksEngine::open(&state, &config)?);
-    let (watched, shared) = (Arc::downgrade(&rocks), Arc::new(StoreShared::default()));
-    let recent = SummaryCache::new(usize::try_from(recent_bytes)?, rand::random());
+    let watched = Arc::downgrade(&rocks);
+    let recent = SummaryCache::new(shares.summaries, rand::random());
     let statistics = StatisticsEngine::open(rocks, &RedisModel).with_cache(recent);
-    let statistics = Arc::new(statistics.with_memory_index(usize::try_from(expiries_bytes)?));
+    let statistics = Arc::new(statistics.with_memory_index(shares.expiries));
     let engine = with_write_buffer(statistics.clone())?;
-    let cached_bytes = (records_bytes, usize::try_from(spans_bytes)?);
-    let engine: Arc<dyn StateEngine> =
-        Arc::new(CachedEngine::new(engine, cached_bytes, rand::random()));
+    let cached_bytes = (shares.records as u64, shares.spans);
+    let engine = Arc::new(CachedEngine::new(engine, cached_bytes, rand::random()));
     let (mut disk, pins) = (FileDisk::open(&log)?, PinnedFiles::default());
     disk.pin_segments(pins.clone())
         .context("opening the log's segments")?;
+    let search = membership.with_data(|data| data.search());
+    let opened = recover(membership, memory, (engine, statistics), disk, Some(search))?;
+    // Last, because a start that finds damage may set the files aside (files-stay-in-place).
+    directory_watch::start(pins, watched, membership).context("watching the data directory")?;
+    Ok(opened)
+}
+
+/// Makes the store of a throwaway node. Its records lie in memory, so it needs no caches.
+pub fn open_in_memory(
+    membership: &Membership,
+    memory: MemoryBudgets,
+) -> anyhow::Result<OpenedStore> {
+    let statistics = StatisticsEngine::open(Arc::new(VolatileEngine::default()), &RedisModel);
+    let statistics = Arc::new(statistics.with_memory_index(CacheShares::of(&memory)?.expiries));
+    let engine = with_write_buffer(statistics.clone())?;
+    recover(membership, memory, (engine, statistics), NullDisk, None)
+}
+
+/// Makes the worker over `engine` and the log on `disk`. Without a directory for search, indexes lie in memory.
+fn recover(
+    membership: &Membership,
+    memory: MemoryBudgets,
+    (engine, statistics): (Arc<dyn StateEngine>, Arc<StatisticsEngine>),
+    disk: impl LogDisk + 'static,
+    search_directory: Option<PathBuf>,
+) -> anyhow::Result<OpenedStore> {
+    let me = membership
+        .identity()
+        .context("a store that is no member holds no data")?;
+    let shared = Arc::new(StoreShared::default());
     let (log, recovered) = SegmentedLog::open(disk, LogConfig::default())?;
     let witness = &membership.witness;
     witness.begin(membership, log.durable_sequence())?;
@@ -101,8 +149,7 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
         engine: engine.clone(),
         clock: Arc::new(clock::mono_ns),
     };
-    let directory = membership.with_data(|data| data.search());
-    let search = SearchService::new(journals, directory, usize::try_from(memory.search)?);
+    let search = SearchService::new(journals, search_directory, usize::try_from(memory.search)?);
     let eviction = EvictionState::new(memory.cache / 6);
     let placement = Arc::new(NotifyingPlacementModel(placement_writes.clone()));
     let redis = Arc::new(ScopeGuardedRedis(closed.clone(), Some(eviction.clone())));
@@ -135,8 +182,6 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
     )?;
     membership.with_data(|data| ReplacementRecord::forget(&*data.files))?;
     let is_new = create_initial_ranges(&mut worker, membership, &shared, clock::now)?;
-    // Last, because a start that finds damage may set the files aside (files-stay-in-place).
-    directory_watch::start(pins, watched, membership).context("watching the data directory")?;
     Ok(OpenedStore {
         worker,
         engine,

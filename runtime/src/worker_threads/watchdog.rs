@@ -152,7 +152,7 @@ fn watch_frontends(frontends: &[Arc<PollRegistrar>], runtime: &Handle) {
             !task.is_finished() || before.iter().any(is_stuck)
         };
         if (0..2 * STUCK_MAX.as_secs() / FRONTENDS_POLL_INTERVAL.as_secs()).all(hangs) {
-            eprintln!(
+            tracing::error!(
                 "a thread that serves clients hangs, most likely in a read from the disk; aborting"
             );
             std::process::abort();

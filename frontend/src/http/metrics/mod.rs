@@ -54,6 +54,8 @@ pub async fn gather(
     let read = tokio::task::spawn_blocking(move || {
         let mut families = process::families(site.uptime());
         families.extend(frontends::families(&site));
+        let certificate = site.access().certificate.read().clone();
+        families.push(network::of_certificate(certificate.as_ref()));
         if let Some(node) = site.running() {
             families.extend(store::families(node));
             let barriers = &node.backups.barriers.lengths;

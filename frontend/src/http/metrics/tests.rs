@@ -96,6 +96,9 @@ fn all() -> Vec<MetricFamily> {
         missing: Vec::new(),
     }));
     families.push(network::of(0));
+    let mut certificate = rangekv_runtime::secure::certificate_info::CertificateInfo::default();
+    certificate.authority_ends_ms.replace(0);
+    families.push(network::of_certificate(Some(&certificate)));
     families.extend(pubsub::of(&Default::default()));
     families.extend(search::of(None));
     families.extend(transactions::of(&Default::default()));

@@ -27,6 +27,11 @@ pub(super) async fn meet(
     port: u16,
     bus_port: Option<u16>,
 ) -> Result<Bytes, AdminError> {
+    // throwaway-stays-alone
+    if node.is_throwaway {
+        let why = "a throwaway node can never be part of a cluster";
+        return Err(AdminError::Refused(why.into()));
+    }
     let host = if host.contains(':') {
         format!("[{host}]")
     } else {

@@ -5,6 +5,8 @@
 //! sockets and the clock. The generator is cheap, because it shares the machine with the servers
 //! that it measures: see [`resp_driver`].
 
+// These macros panic at a closed pipe or a full disk.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
 #![allow(
     clippy::disallowed_methods,
     reason = "it measures: owns sockets, threads and clocks, see clippy.toml"
@@ -33,6 +35,7 @@ use report::Report;
 use results::BenchResults;
 use rustix::time::{clock_gettime, ClockId};
 use std::fmt::Display;
+use std::io::Write;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -57,7 +60,8 @@ pub fn main(args: &BenchArgs, print: impl Fn(&dyn Display) -> Result<(), String>
         Ok(0) => ExitCode::FAILURE,
         Ok(_) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("rangekv bench: {error}");
+            // The exit status tells of the failure if standard error can't.
+            _ = writeln!(std::io::stderr(), "rangekv bench: {error}");
             ExitCode::FAILURE
         }
     }

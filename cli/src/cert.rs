@@ -1,12 +1,12 @@
 //! `rangekv cert`: makes the files for `--secure`. It prints their names, and never a secret.
 
 use crate::terminal::{exit_code, output};
-use anyhow::Error;
+use anyhow::{Context, Error};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use rangekv_net::tls::{Principal, Role};
 use rangekv_runtime::secure::dir::{stem, SecureDir, CA};
-use rangekv_runtime::secure::issue_certs::{self, AUTHORITY_DAYS, DAYS};
+use rangekv_runtime::secure::issue_certs::{self, AUTHORITY_DAYS, DAYS, OWN_HOSTS};
 use rangekv_runtime::with_causes;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -43,7 +43,7 @@ enum CertCommand {
     CreateNode {
         #[command(flatten)]
         certificate: CertificateArgs,
-        /// IP addresses and DNS names at which clients reach the node, besides localhost
+        /// IP addresses and DNS names at which clients reach the node, besides localhost [default: those of its earlier certificate]
         #[arg(value_name = "HOST", value_delimiter = ',')]
         hosts: Vec<String>,
     },
@@ -51,9 +51,9 @@ enum CertCommand {
     CreateClient {
         #[command(flatten)]
         certificate: CertificateArgs,
-        /// What it may do
+        /// What it may do [default: the role in its earlier certificate]
         #[arg(long, value_parser = roles(&["reader", "kv", "backup", "operator", "client"]))]
-        role: Role,
+        role: Option<Role>,
     },
     /// Make or replace the token of a person or a program
     CreateToken {
@@ -120,9 +120,9 @@ Next, for each node: rangekv cert create-node {0} NAME HOST --out OTHER",
             )
         }
         CertCommand::CreateNode { certificate, hosts } => {
-            certificate.create(Role::Store, &hosts)?
+            certificate.create(Some(Role::Store), hosts)?
         }
-        CertCommand::CreateClient { certificate, role } => certificate.create(role, &[])?,
+        CertCommand::CreateClient { certificate, role } => certificate.create(role, Vec::new())?,
         CertCommand::CreateToken { dir, name, role } => {
             let dir = SecureDir(dir);
             let file =
@@ -149,14 +149,37 @@ Next, for each node: rangekv cert create-node {0} NAME HOST --out OTHER",
 }
 
 impl CertificateArgs {
-    fn create(self, role: Role, hosts: &[String]) -> anyhow::Result<String> {
-        let principal = Principal::new(role, &self.name).map_err(Error::msg)?;
-        let out = SecureDir(self.out.unwrap_or_else(|| self.dir.clone()));
-        issue_certs::create_certificate(&SecureDir(self.dir), &out, &principal, hosts, self.days)?;
-        Ok(format!(
-            "{}.crt and .key are those of {principal}, for {} days",
-            out.path(&stem(&principal)).display(),
-            self.days
-        ))
+    /// Without a `role` or `hosts`, those of the earlier certificate are kept.
+    fn create(self, role: Option<Role>, mut hosts: Vec<String>) -> anyhow::Result<String> {
+        let (dir, name, days) = (SecureDir(self.dir), &self.name, self.days);
+        let out = self.out.map_or_else(|| dir.clone(), SecureDir);
+        let mut principal =
+            Principal::new(role.unwrap_or(Role::Client), name).map_err(Error::msg)?;
+        let earlier = issue_certs::earlier_certificate(&dir, &out, &principal)?.unwrap_or_default();
+        let no_role = || format!("no earlier certificate of {name} was found, so it needs --role");
+        principal.role = role.or(earlier.role).with_context(no_role)?;
+        if hosts.is_empty() {
+            hosts.clone_from(&earlier.hosts);
+        }
+        issue_certs::create_certificate(&dir, &out, &principal, &hosts, days)?;
+        let made = out
+            .pem(Some(&stem(&principal)))?
+            .describe()
+            .unwrap_or_default();
+        let path = out.path(&stem(&principal));
+        let mut text = format!(
+            "{}.crt and .key are those of {principal}, for {days} days",
+            path.display()
+        );
+        if principal.role == Role::Store {
+            text += &format!("\nIts hosts are: {}", made.hosts.join(", "));
+            let lost = Vec::from_iter(earlier.hosts.into_iter().filter(|it| !made.covers(it)));
+            if !lost.is_empty() {
+                text += &format!("\nWarning: it is no longer valid for {}", lost.join(", "));
+            } else if hosts.iter().all(|it| OWN_HOSTS.contains(&&it[..])) {
+                text += "\nWarning: clients on other machines will refuse it, since no other host was given or found in an earlier certificate";
+            }
+        }
+        Ok(text)
     }
 }

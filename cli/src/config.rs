@@ -47,7 +47,8 @@ impl ConfigFile {
                     .contains(&key)
                     .then(|| (arg, format!("--{}", names[0])))
             });
-            let Some((arg, flag)) = found.filter(|_| !matches!(key, "config" | "help" | "check")) else {
+            let Some((arg, flag)) = found.filter(|_| !matches!(key, "config" | "help" | "check"))
+            else {
                 return Err(invalid(format!(
                     "unknown key '{key}'; the keys are the flags of `rangekv {name}`, such as data-dir"
                 )));

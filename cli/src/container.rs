@@ -1,6 +1,7 @@
 //! Prepares a process that starts in a container or as a service. It goes on as another user than root, and notes its
 //! address in a file, where a health check and `rangekv ctl` find it.
 
+use crate::terminal::output;
 use rustix::fs::{chownat, openat, AtFlags, Dir, Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 use std::fmt;
@@ -18,6 +19,9 @@ const ADDRESS_FILE: &str = "RANGEKV_ADDRESS_FILE";
 
 /// The file that the systemd unit names. An administrator's shell does not have the unit's variables.
 const USUAL_ADDRESS_FILE: &str = "/run/rangekv/address";
+
+/// Marks an address as that of a Redis port.
+pub const REDIS_SCHEME: &str = "redis://";
 
 /// Where a store without flags listens.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:50051";
@@ -69,12 +73,31 @@ pub fn become_user(user: UnixUser, data_dir: &Path, backups: Option<&Path>) -> R
     if let Some(dir) = backups.filter(|dir| is_provided(dir)) {
         if let Err(error) = give(dir, user, &[]) {
             let path = dir.display();
-            eprintln!(
+            output::note(format_args!(
                 "rangekv: {path} is not given to uid {} ({error}): if backups fail, run \
                  `chown -R {user} {path}` on the machine that holds it",
                 user.uid
-            );
+            ));
         }
+    }
+    continue_as(user)
+}
+
+/// Goes on as the user of `RANGEKV_USER`, if the image names one. No directory is given to that user.
+pub fn become_user_of_image() -> Result<(), String> {
+    match std::env::var("RANGEKV_USER") {
+        Ok(user) if !user.is_empty() => continue_as(
+            user.parse()
+                .map_err(|why| format!("RANGEKV_USER '{user}': {why}"))?,
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Begins anew as `user`, in the same process and with the same arguments. Returns at once unless this process is root's.
+pub fn continue_as(user: UnixUser) -> Result<(), String> {
+    if !rustix::process::geteuid().is_root() || user.uid == 0 {
+        return Ok(());
     }
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "rangekv".into());
@@ -166,13 +189,18 @@ pub fn note_address(bind: &str, secure: Option<&Path>) {
     }
     // A read-only container has nowhere to note it: its health check has to name the address.
     if let Err(error) = fs::write(&file, &note) {
-        eprintln!(
+        output::note(format_args!(
             "rangekv: {} can't be written ({error}): a health check has to name the address, as \
              in `probe {}`",
             file.display(),
             address_of(bind)
-        );
+        ));
     }
+}
+
+/// Notes the Redis port of a throwaway node, which has no gRPC port.
+pub fn note_redis_address(bind: &str) {
+    note_address(&format!("{REDIS_SCHEME}{}", address_of(bind)), None);
 }
 
 /// As [`local_node`], for a health check: it fails if the container's node has noted nothing.

@@ -5,6 +5,7 @@
 //! them by their ids.
 
 use super::DemoArgs;
+use crate::terminal::output;
 use anyhow::{bail, Context};
 use rangekv_net::dial::Dialer;
 use rangekv_net::tls::TlsContext;
@@ -58,7 +59,7 @@ struct DemoStore {
     child: Child,
 }
 
-/// Runs the demo until SIGINT or SIGTERM, or until a child can't start.
+/// Runs the demo until SIGINT or SIGTERM, until the reader of its output has ended, or until a child can't start.
 pub fn demo(args: &DemoArgs) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -67,7 +68,7 @@ pub fn demo(args: &DemoArgs) -> ExitCode {
     match runtime.and_then(|runtime| runtime.block_on(run(args))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("rangekv demo: {}", with_causes(&error));
+            output::note(format_args!("rangekv demo: {}", with_causes(&error)));
             ExitCode::FAILURE
         }
     }
@@ -88,7 +89,7 @@ async fn run(args: &DemoArgs) -> anyhow::Result<()> {
         _ = int.recv() => Ok(()),
         _ = term.recv() => Ok(()),
     };
-    println!("\nstopping …");
+    output::note("\nstopping …");
     stop(&mut stores).await;
     if temporary && outcome.is_ok() {
         fs::remove_dir_all(&dir).with_context(|| format!("{} can't be removed", dir.display()))?;
@@ -96,7 +97,7 @@ async fn run(args: &DemoArgs) -> anyhow::Result<()> {
     outcome
 }
 
-/// Starts the stores, says what to type, and watches over them until dropped.
+/// Starts the stores, says what to type, and watches over them as long as the output can be read.
 async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<DemoStore>) -> anyhow::Result<()> {
     let began = Instant::now();
     let is_used =
@@ -126,9 +127,9 @@ async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<DemoStore>) -> anyh
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    print_endpoints(args, dir, stores, began.elapsed());
+    print(endpoints(args, dir, stores, began.elapsed()))?;
     let mut down = vec![false; stores.len()];
-    loop {
+    while !output::is_unread() {
         tokio::time::sleep(Duration::from_millis(500)).await;
         for (store, down) in stores.iter_mut().zip(&mut down) {
             if let (false, Some(status)) = (*down, store.child.try_wait()?) {
@@ -137,10 +138,19 @@ async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<DemoStore>) -> anyh
                     Some(signal) => format!("was ended by signal {signal}"),
                     None => format!("ended with {status}"),
                 };
-                println!("{} {how}; its log: {}", store.name, store.log.display());
+                print(format!(
+                    "{} {how}; its log: {}",
+                    store.name,
+                    store.log.display()
+                ))?;
             }
         }
     }
+    Ok(())
+}
+
+fn print(text: String) -> anyhow::Result<()> {
+    output::print(text).map_err(anyhow::Error::msg)
 }
 
 /// Ports that the stores of `dir` have, or new ones.
@@ -167,7 +177,7 @@ fn choose_ports(args: &DemoArgs, dir: &Path) -> anyhow::Result<Vec<DemoStorePort
         let listeners = match bound.collect::<Result<Vec<_>, _>>() {
             Ok(listeners) => listeners,
             Err(error) => {
-                println!("{what} ports from {base} on are not all free ({error}); taking others (see {flag})");
+                output::note(format_args!("{what} ports from {base} on are not all free ({error}); taking others (see {flag})"));
                 let free = (0..nodes).map(|_| TcpListener::bind(("127.0.0.1", 0)));
                 free.collect::<Result<_, _>>()?
             }
@@ -325,21 +335,22 @@ fn check_all(stores: &mut [DemoStore]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[DemoStore], elapsed: Duration) {
+fn endpoints(args: &DemoArgs, dir: &Path, stores: &[DemoStore], elapsed: Duration) -> String {
+    let mut lines = Vec::new();
     let scheme = if args.secure { "https://" } else { "http://" };
     let who = match stores.len() {
         1 => "1 store serves".to_string(),
         n => format!("{n} stores serve"),
     };
-    println!(
+    lines.push(format!(
         "{who} after {:.1} s; data and logs in {}\n",
         elapsed.as_secs_f64(),
         dir.display()
-    );
-    println!(
+    ));
+    lines.push(format!(
         "  {:<6}{:<18}{:<18}{:<18}{:<26}pid",
         "store", "redis", "dynamodb", "grpc", "status"
-    );
+    ));
     for store in stores {
         let shown = |port: u16, before: &str, after: &str| match port {
             0 => "see its log".to_owned(),
@@ -348,28 +359,35 @@ fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[DemoStore], elapsed: D
         let DemoStorePorts { redis, grpc, .. } = store.ports;
         let [redis, grpc, dynamo] = [redis, grpc, store.ports.dynamo].map(|it| shown(it, "", ""));
         let http = shown(store.ports.http, scheme, "/");
-        println!(
+        lines.push(format!(
             "  {:<6}{redis:<18}{dynamo:<18}{grpc:<18}{http:<26}{}",
             store.name,
             store.child.id()
-        );
+        ));
     }
     let rangekv = &program();
     let first = &stores[0];
     let last = &stores[stores.len() - 1];
     if args.secure {
-        print_secure_commands(rangekv, &dir.join(CERTS), first.ports, last.ports);
+        lines.push(secure_commands(
+            rangekv,
+            &dir.join(CERTS),
+            first.ports,
+            last.ports,
+        ));
     } else {
-        print_commands(rangekv, first.ports, last.ports);
+        lines.push(plain_commands(rangekv, first.ports, last.ports));
     }
     if let Some(target) = &args.backup_to {
-        print_backup_commands(rangekv, target, first.ports, args.secure);
+        lines.push(backup_commands(rangekv, target, first.ports, args.secure));
     }
     if stores.len() >= 3 {
-        println!("Kill a store, and read on:");
-        println!("  kill -9 {}", last.child.id());
+        lines.push(format!(
+            "Kill a store, and read on:\n  kill -9 {}",
+            last.child.id()
+        ));
     }
-    println!("Ctrl-C stops them all.");
+    lines.join("\n") + "\nCtrl-C stops them all."
 }
 
 /// The word that runs this program in a shell. After `./x demo`, the program is not on the PATH.
@@ -397,29 +415,30 @@ fn quoted(text: &str) -> String {
     }
 }
 
-fn print_commands(
-    rangekv: &str,
-    DemoStorePorts { redis, grpc, .. }: DemoStorePorts,
-    last: DemoStorePorts,
-) {
-    println!("\nWrite through one store, read through another:");
-    println!("  redis-cli -p {redis} SET greeting hello");
-    println!("  redis-cli -p {} GET greeting", last.redis);
-    if let port @ 1.. = last.kv_http {
-        println!("  curl 'http://127.0.0.1:{port}/kv/get?key=greeting'");
-    }
-    println!("See who leads what:");
-    println!("  {rangekv} ctl status --endpoints 127.0.0.1:{grpc}");
-    println!("  {rangekv} ctl range list --endpoints 127.0.0.1:{grpc}");
-    println!("Any user of this machine can read and change everything. The flag --secure closes all ports.");
+fn plain_commands(rangekv: &str, first: DemoStorePorts, last: DemoStorePorts) -> String {
+    let (redis, grpc, other) = (first.redis, first.grpc, last.redis);
+    let curl = match last.kv_http {
+        0 => String::new(),
+        port => format!("\n  curl 'http://127.0.0.1:{port}/kv/get?key=greeting'"),
+    };
+    format!(
+        "
+Write through one store, read through another:
+  redis-cli -p {redis} SET greeting hello
+  redis-cli -p {other} GET greeting{curl}
+See who leads what:
+  {rangekv} ctl status --endpoints 127.0.0.1:{grpc}
+  {rangekv} ctl range list --endpoints 127.0.0.1:{grpc}
+Any user of this machine can read and change everything. The flag --secure closes all ports."
+    )
 }
 
-fn print_backup_commands(
+fn backup_commands(
     rangekv: &str,
     target: &str,
     DemoStorePorts { redis, grpc, .. }: DemoStorePorts,
     is_secure: bool,
-) {
+) -> String {
     let target = match std::path::absolute(target) {
         Ok(path) if !target.contains("://") => path.display().to_string(),
         _ => target.to_owned(),
@@ -430,21 +449,26 @@ fn print_backup_commands(
     } else {
         ("", "")
     };
-    println!(
+    format!(
         "The backup takes a restore point each second. Wait for one, lose all data, and bring it back:
   redis-cli {tls}-p {redis} SAVE; sleep 1; before=$(date +%s)
   redis-cli {tls}-p {redis} FLUSHALL
   {rangekv} backup list --from {target}
   {rangekv} restore --from {target} --at @$before --database 0 {secure}--endpoints 127.0.0.1:{grpc}"
-    );
+    )
 }
 
-fn print_secure_commands(rangekv: &str, certs: &Path, first: DemoStorePorts, last: DemoStorePorts) {
+fn secure_commands(
+    rangekv: &str,
+    certs: &Path,
+    first: DemoStorePorts,
+    last: DemoStorePorts,
+) -> String {
     let DemoStorePorts { redis, grpc, .. } = first;
     let (other, dynamo, kv_http) = (last.redis, last.dynamo, last.kv_http);
     let certs = std::path::absolute(certs).unwrap_or_else(|_| certs.to_owned());
     let certs = quoted(&certs.to_string_lossy());
-    println!(
+    format!(
         "
 Every port needs TLS and credentials. They are here:
   cd {certs}
@@ -459,7 +483,7 @@ Use DynamoDB:
 See who leads what:
   {rangekv} ctl status --secure . --endpoints 127.0.0.1:{grpc}
 The status page takes any user name, and the text of token.reader.monitor as the password."
-    );
+    )
 }
 
 /// Asks all children to stop, and makes sure that they do.
@@ -475,9 +499,9 @@ async fn stop(stores: &mut [DemoStore]) {
         }
         if began.elapsed() > STOP_MAX {
             for store in running {
-                println!("{} does not stop; killing it", store.name);
+                output::note(format_args!("{} does not stop; killing it", store.name));
                 if let Err(error) = store.child.kill().and_then(|()| store.child.wait()) {
-                    println!("{}: {error}", store.name);
+                    output::note(format_args!("{}: {error}", store.name));
                 }
             }
             return;
@@ -496,7 +520,10 @@ fn ask_to_stop(stores: &mut [DemoStore]) {
         if let Ok(None) = store.child.try_wait() {
             let pid = rustix::process::Pid::from_child(&store.child);
             if let Err(error) = rustix::process::kill_process(pid, rustix::process::Signal::TERM) {
-                println!("{} can't be asked to stop: {error}", store.name);
+                output::note(format_args!(
+                    "{} can't be asked to stop: {error}",
+                    store.name
+                ));
             }
         }
     }

@@ -3,6 +3,8 @@
 //!
 //! The commands that run no node are here, too: [`ctl`], [`backup_restore`], [`import_export`], [`cert`] and [`demo`].
 
+// These macros panic at a closed pipe or a full disk.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
 #![allow(
     clippy::disallowed_methods,
     reason = "the shell: owns sockets, disks, threads and clocks, see clippy.toml"
@@ -17,6 +19,7 @@ pub mod config;
 pub mod demo;
 pub mod pd;
 mod redis_flags;
+pub mod redis_server;
 pub mod secure;
 pub mod start;
 pub mod trace;
@@ -61,10 +64,14 @@ pub struct Cli {
 pub enum CliCommand {
     /// Run a store; without flags, a cluster of one in ./rangekv-data
     Start(Box<start::StartArgs>),
-    /// Run a placement node, which holds no data. Stores join it with --pd
+    /// Run a placement node, which holds no data. Stores join it with --join
     Pd(Box<pd::PdArgs>),
     /// Run a whole cluster on this machine, and print commands to try
     Demo(DemoArgs),
+    /// Run a throwaway node for tests, which keeps nothing. It takes the arguments of redis-server
+    ///
+    /// The program is this command if it is started under the name redis-server, such as through a symbolic link.
+    RedisServer(redis_server::RedisServerArgs),
     /// Make certificates and tokens for --secure
     Cert(cert::CertArgs),
     /// Look at a running cluster and change it
@@ -190,9 +197,16 @@ impl Cli {
     }
 }
 
-/// `/app --address …` means `/app start --address …`: containers are given flags alone.
+/// `/app --address …` means `/app start --address …`: containers are given flags alone. `redis-server` means
+/// `rangekv redis-server`.
 fn with_command(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = arguments.collect();
+    let program = arguments
+        .first()
+        .and_then(|it| Path::new(it).file_name()?.to_str());
+    if program.is_some_and(|name| redis_server::PROGRAM_NAMES.contains(&name)) {
+        arguments.splice(..1, ["rangekv".into(), "redis-server".into()]);
+    }
     let first = arguments.get(1).and_then(|argument| argument.to_str());
     let about_itself = ["--help", "-h", "--version", "-V"];
     if first.is_some_and(|first| first.starts_with('-') && !about_itself.contains(&first)) {
@@ -234,6 +248,7 @@ mod tests {
             ("/app -V", "/app -V"),
             ("/app demo --nodes 3", "/app demo --nodes 3"),
             ("/app", "/app"),
+            ("bin/redis-server --port 1", "rangekv redis-server --port 1"),
         ] {
             let arguments = with_command(line.split(' ').map(OsString::from));
             let words: Vec<_> = arguments

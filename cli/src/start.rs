@@ -23,7 +23,7 @@ use rangekv_proto::settings;
 use rangekv_runtime::backup_io::target::ArchiveLocation;
 use rangekv_runtime::cors::AllowedOrigins;
 use rangekv_runtime::log::LogFormat;
-use rangekv_runtime::options::{NodeOptions, CACHE_BYTES_MIN};
+use rangekv_runtime::options::{socket_mode, NodeOptions, CACHE_BYTES_MIN};
 use rangekv_runtime::with_causes;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -41,15 +41,18 @@ const RANGES_MAX: u64 = 16_384;
 
 /// Runs a store; without flags, a cluster of one in ./rangekv-data.
 ///
-/// The environment variables are read where the flag is absent. The flags may also be spelled
-/// --redisAddress, --dynamoAddress, --kvHttpAddress, --raftId, --raftDataDir, --raftRedisMap,
-/// --raftBootstrapMembers, --raftBootstrap, --otlpEndpoint and --traceSample.
+/// The environment variables are read where the flag is absent.
 #[derive(Args, Debug, Clone, Default)]
 #[command(mut_args = hide_env_value)]
 pub struct StartArgs {
     /// TOML file with more flags, such as `data-dir = "/var/lib/rangekv"`. The command line and the environment override it.
     #[arg(long, value_name = "FILE", env = "RANGEKV_CONFIG")]
     pub config: Option<PathBuf>,
+
+    /// Check the flags, the files that they name and this machine's addresses, and exit. It changes nothing, and works beside
+    /// the running node. Run it as the node's user.
+    #[arg(long)]
+    pub check: bool,
 
     /// Name of this store, unique in the cluster [env: NODE_ID, else NODE_NAME].
     #[arg(
@@ -78,13 +81,22 @@ pub struct StartArgs {
     pub advertise_address: Option<String>,
 
     /// Where a store without --id and without any address flag listens for Redis, DynamoDB and HTTP. gRPC stays on 127.0.0.1.
-    /// The image sets 0.0.0.0, so that published ports work [default: 127.0.0.1].
+    /// The image sets 0.0.0.0, so that published ports work. If Redis or DynamoDB has credentials, the ports without any stay on
+    /// 127.0.0.1 [default: 127.0.0.1].
     #[arg(long, value_name = "IP", env = "RANGEKV_SINGLE_NODE_HOST")]
     pub single_node_host: Option<IpAddr>,
 
     /// Redis address to listen on [default: port 6379 of --address's host].
     #[arg(long, alias = "redisAddress", value_name = "HOST:PORT")]
     pub redis_address: Option<String>,
+
+    /// Also serve Redis clients of this machine at this Unix socket. It needs no TLS, even with --secure, but the same passwords.
+    #[arg(long, value_name = "PATH")]
+    pub redis_socket: Option<PathBuf>,
+
+    /// Permissions of that socket in octal, such as 770 to let the node's group in [default: 700].
+    #[arg(long, value_name = "MODE", requires = "redis_socket", value_parser = socket_mode)]
+    pub redis_socket_mode: Option<u32>,
 
     /// File with the password that Redis clients need as the user `default`. Without this flag the variable
     /// RANGEKV_REQUIREPASS may hold the password. A password that was set by CONFIG SET or ACL SETUSER comes first.
@@ -151,12 +163,7 @@ pub struct StartArgs {
 
     /// Join the running cluster of any of these stores, or placement nodes. A store that belongs to a
     /// cluster looks for it there if all addresses have changed.
-    #[arg(
-        long,
-        visible_alias = "pd",
-        value_name = "HOST:PORT,…",
-        env = "JOIN_ADDR"
-    )]
+    #[arg(long, alias = "pd", value_name = "HOST:PORT,…", env = "JOIN_ADDR")]
     pub join: Option<String>,
 
     /// Redis address by gRPC address, of this store at least: 10.0.0.11:50051=10.0.0.11:6379,…
@@ -245,11 +252,16 @@ pub struct StartOptions {
     pub log_format: LogFormat,
     /// The user that the process runs as if root starts it.
     pub user: Option<UnixUser>,
+    /// The node is not to run. Its options are only checked.
+    pub is_check: bool,
 }
 
 impl StartOptions {
     /// Becomes the right user, and notes where a health check finds this node.
     pub fn settle(&self) -> Result<(), String> {
+        if self.is_check {
+            return self.user.map_or(Ok(()), container::continue_as);
+        }
         let secure = self.options.secure.as_ref().map(|secure| &*secure.dir.0);
         container::note_address(&self.options.grpc.bind, secure);
         let Some(user) = self.user else {
@@ -367,11 +379,7 @@ impl StartArgs {
     /// flags for that may be out of date.
     pub fn plan(&self, is_member: bool) -> Result<StartOptions, UsageError> {
         let grpc = listened("--address", &self.address, "127.0.0.1", GRPC_PORT)?;
-        let beside = |flag, typed, port| listened(flag, typed, &self.client_host(&grpc), port);
-        let redis = beside("--redis-address", &self.redis_address, REDIS_PORT)?;
-        let http = beside("--http-address", &self.http_address, HTTP_PORT)?;
-        let dynamo = beside("--dynamo-address", &self.dynamo_address, DYNAMO_PORT)?;
-        let kv_http = beside("--kv-http-address", &self.kv_http_address, KV_HTTP_PORT)?;
+        let [redis, http, dynamo, kv_http] = self.client_addresses(&grpc)?;
         let given_address = given(&self.advertise_address);
         let example = "10.0.0.11:50051";
         let advertised = address::advertised("--advertise-address", given_address, &grpc, example)?;
@@ -424,6 +432,8 @@ impl StartArgs {
             first_start,
             grpc: listen(&grpc, given_address.map(str::to_owned)),
             redis: listen(&redis, redis_advertised),
+            redis_socket: self.redis_socket.clone(),
+            redis_socket_mode: self.redis_socket_mode.unwrap_or(usual.redis_socket_mode),
             http: elsewhere(&http),
             http_asked_for: given(&self.http_address).is_some(),
             dynamo: elsewhere(&dynamo),
@@ -455,12 +465,14 @@ impl StartArgs {
             options,
             log_format: self.log_format,
             user: self.user,
+            is_check: self.check,
         })
     }
 
-    /// The host of the clients' ports that have no flag. A store with a name or any address was placed with care, so the image's
-    /// `--single-node-host` must not open its ports to further networks.
-    fn client_host(&self, grpc: &Address) -> String {
+    /// The addresses of Redis, the status page, DynamoDB and KV. A store with a name or any address was placed with care, so the
+    /// image's `--single-node-host` must not open its ports to further networks. Nor does it open a port without credentials, once
+    /// another port has some.
+    fn client_addresses(&self, grpc: &Address) -> Result<[Address; 4], UsageError> {
         let flags = [
             &self.id,
             &self.node_name,
@@ -473,11 +485,45 @@ impl StartArgs {
             &self.kv_http_address,
         ];
         let is_single = flags.into_iter().all(|flag| given(flag).is_none());
-        match self.single_node_host.filter(|_| is_single) {
+        let published = match self.single_node_host.filter(|_| is_single) {
             Some(IpAddr::V4(ip)) => ip.to_string(),
             Some(IpAddr::V6(ip)) => format!("[{ip}]"),
             None => grpc.host.clone(),
-        }
+        };
+        let has_password =
+            self.requirepass_file.is_some() || std::env::var_os("RANGEKV_REQUIREPASS").is_some();
+        let has_keys = self.dynamo_credentials_file.is_some();
+        let is_secure = self.secure.plan().is_some();
+        let beside = |flag, typed, port, has_credentials: bool| {
+            let is_published = is_secure || has_credentials || !(has_password || has_keys);
+            listened(
+                flag,
+                typed,
+                if is_published { &published } else { &grpc.host },
+                port,
+            )
+        };
+        Ok([
+            beside(
+                "--redis-address",
+                &self.redis_address,
+                REDIS_PORT,
+                has_password,
+            )?,
+            beside("--http-address", &self.http_address, HTTP_PORT, false)?,
+            beside(
+                "--dynamo-address",
+                &self.dynamo_address,
+                DYNAMO_PORT,
+                has_keys,
+            )?,
+            beside(
+                "--kv-http-address",
+                &self.kv_http_address,
+                KV_HTTP_PORT,
+                false,
+            )?,
+        ])
     }
 
     /// How a store whose data directory is empty finds its cluster. It waits for its place if it has a name, or if

@@ -4,6 +4,7 @@ use super::args::RestoreArgs;
 use super::commands::Report;
 use super::progress::ProgressDisplay;
 use crate::import_export::terminal::with_scratch;
+use crate::terminal::output;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::restore::keys::{KeyRestore, KeyRestoreState};
 use rangekv_backup::restore::RestoreTarget;
@@ -122,9 +123,9 @@ async fn decide(args: &RestoreArgs, found: KeyRestoreCounts) -> Result<bool> {
     if !stdin().is_terminal() {
         return refuse(&format!("{found}: give --overwrite or --only-missing"));
     }
-    eprint!(
+    output::prompt(format_args!(
         "{found}. Overwrite these {different}? [y]es, restore only the [m]issing keys, or [N]o: "
-    );
+    ));
     let typed = tokio::task::spawn_blocking(|| stdin().lines().next()?.ok()).await;
     let typed = typed.ok().flatten().unwrap_or_default().to_lowercase();
     match typed.trim() {

@@ -1,6 +1,7 @@
 //! Shows how long work goes, on standard error: a bar on a terminal, otherwise a line now and then.
 
 use crate::ctl::table::{bytes, duration};
+use crate::terminal::output;
 use indicatif::{ProgressBar, ProgressStyle};
 use rangekv_backup::restore::RestoreObserver;
 use rangekv_backup::time_text;
@@ -56,7 +57,7 @@ impl ProgressDisplay {
     /// Writes a line above the bar: the text, or else the JSON.
     pub fn say(&self, text: &str, json: &Json) {
         let line = if self.json { &json.to_string() } else { text };
-        self.bar.suspend(|| eprintln!("{line}"));
+        self.bar.suspend(|| output::note(line));
     }
 
     /// Says that something has failed, and is tried again.

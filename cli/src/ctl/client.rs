@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Says why there is nothing to print.
 fn fail(error: AdminError) -> ExitCode {
-    eprintln!("rangekv: {error}");
+    output::note(format_args!("rangekv: {error}"));
     ExitCode::from(match error {
         AdminError::Unavailable(_) => exit::UNAVAILABLE,
         AdminError::Unknown(_) => exit::UNKNOWN,
@@ -100,7 +100,9 @@ async fn write_report(
         let json = serde_json::json!({ "file": path.to_string_lossy(), "missing": missing });
         return output::print(format_args!("{json:#}"));
     }
-    missing.iter().for_each(|why| eprintln!("without {why}"));
+    missing
+        .iter()
+        .for_each(|why| output::note(format_args!("without {why}")));
     output::print(format_args!("wrote {}", path.display()))
 }
 
@@ -137,7 +139,7 @@ async fn pursue(
             return Ok((json, false));
         }
         if !args.json && waits_for != shown {
-            eprintln!("{waits_for}");
+            output::note(&waits_for);
             shown = waits_for;
         }
         if command == CtlCommand::UpgradeFinalize {
@@ -154,6 +156,11 @@ pub fn probe(args: &ProbeArgs) -> ExitCode {
         Ok(probed) => probed,
         Err(why) => return exit_code(Err(why)),
     };
+    if let Some(address) = address.strip_prefix(crate::container::REDIS_SCHEME) {
+        return exit_code(
+            crate::redis_server::probe(address, args.timeout).and_then(output::print),
+        );
+    }
     if let Err(invalid) = crate::terminal::address::check("the address", &address) {
         return invalid.exit();
     }
@@ -164,7 +171,12 @@ pub fn probe(args: &ProbeArgs) -> ExitCode {
             output::print(format_args!("{:#}", identity_json(&identity)))
         } else {
             output::print(describe(&address, &identity))
+        }?;
+        // Without an address, this is the health check of the machine's own node.
+        if identity.is_isolated && args.address.is_none() {
+            return Err("this node runs, but reaches none of the other stores".into());
         }
+        Ok(())
     });
     exit_code(printed)
 }
@@ -351,6 +363,9 @@ fn describe(address: &str, identity: &pb::Identity) -> String {
             text += &format!("  {what:<9} {address}\n");
         }
     }
+    if identity.is_isolated {
+        text += "  It reaches none of the other stores.";
+    }
     text.truncate(text.trim_end().len());
     text
 }
@@ -366,5 +381,6 @@ fn identity_json(identity: &pb::Identity) -> serde_json::Value {
         "dynamo_address": identity.dynamo_address,
         "http_address": identity.http_address,
         "format": identity.format,
+        "isolated": identity.is_isolated,
     })
 }

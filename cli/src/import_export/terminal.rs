@@ -49,9 +49,9 @@ impl TransferObserver for TerminalObserver {
         // The next progress brings the bar back.
         drop(self.display.lock().take());
         if self.is_json {
-            eprintln!("{json}");
+            output::note(&json);
         } else {
-            eprintln!("{text}");
+            output::note(text);
         }
         if LISTED.iter().any(|name| json.get(name).is_some()) {
             self.listed.lock().push(json);
@@ -135,7 +135,7 @@ pub fn finish(is_json: bool, outcome: Result<TransferReport>) -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(exit::REFUSED),
         Err(error) => {
-            eprintln!("rangekv: {error}");
+            output::note(format_args!("rangekv: {error}"));
             ExitCode::from(match error {
                 Error::Refused(_) => exit::REFUSED,
                 Error::Unavailable(_) | Error::Gap(_) => exit::UNAVAILABLE,

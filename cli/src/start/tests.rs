@@ -57,6 +57,27 @@ fn the_image_opens_the_client_ports_of_a_single_node_only() {
 }
 
 #[test]
+fn credentials_for_one_port_keep_the_image_from_opening_the_others() {
+    for (flags, expected) in [
+        ("--requirepass-file p", [true, false, false, false]),
+        ("--dynamo-credentials-file k", [false, true, false, false]),
+        (
+            "--requirepass-file p --dynamo-credentials-file k",
+            [true, true, false, false],
+        ),
+        ("--requirepass-file p --secure certs", [true; 4]),
+    ] {
+        let got = options(&format!("--single-node-host 0.0.0.0 {flags}"));
+        let ports = [&got.redis, &got.dynamo, &got.http, &got.kv_http];
+        assert_eq!(
+            ports.map(|it| it.bind.starts_with("0.0.0.0")),
+            expected,
+            "{flags}"
+        );
+    }
+}
+
+#[test]
 fn threads_for_redis_are_given_or_follow_the_cores() {
     assert_eq!(options("--redis-threads 3").redis_threads().get(), 3);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);

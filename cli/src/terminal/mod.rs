@@ -15,7 +15,9 @@ pub struct UsageError(pub String);
 impl UsageError {
     /// Prints the message as clap prints its own, with clap's exit status.
     pub fn exit(&self) -> ExitCode {
-        eprintln!("error: {self}\n\nFor more information, try '--help'.");
+        output::note(format_args!(
+            "error: {self}\n\nFor more information, try '--help'."
+        ));
         ExitCode::from(2)
     }
 }
@@ -25,7 +27,7 @@ pub fn exit_code(result: Result<(), impl fmt::Display>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("rangekv: {error}");
+            output::note(format_args!("rangekv: {error}"));
             ExitCode::FAILURE
         }
     }

@@ -2,6 +2,7 @@
 
 use super::survey::StoppedStore;
 use super::RecoverApplyArgs;
+use crate::terminal::output;
 use anyhow::Context;
 use prost::Message;
 use rangekv_model::eval::View;
@@ -17,7 +18,7 @@ use rangekv_store::log::RaftLog;
 use rangekv_store::payload::{self, EntryPayload, Writes};
 use rangekv_store::unsafe_recovery::SurvivingReplica;
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io::{self, BufRead, IsTerminal};
 
 /// The ranges that live on or end on this store.
 #[derive(Default)]
@@ -118,8 +119,9 @@ fn agree(id: &str, name: &str) -> anyhow::Result<()> {
         "acknowledged writes may be lost by this; nothing was changed. Read what `rangekv ctl recover \
          plan` says, then give --yes-i-accept-data-loss"
     );
-    eprint!("Acknowledged writes may be lost on {name}. Type the plan's name, {id}, to go on: ");
-    io::stderr().flush()?;
+    output::prompt(format_args!(
+        "Acknowledged writes may be lost on {name}. Type the plan's name, {id}, to go on: "
+    ));
     let mut typed = String::new();
     io::stdin().lock().read_line(&mut typed)?;
     anyhow::ensure!(typed.trim() == id, "not agreed to; nothing was changed");

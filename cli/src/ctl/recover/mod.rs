@@ -103,10 +103,10 @@ fn give_back(data_dir: &Path, done: anyhow::Result<String>) -> anyhow::Result<St
     // The exit status must still say whether the step was carried out.
     if let Err(error) = container::give_back(data_dir) {
         let path = data_dir.display();
-        eprintln!(
+        output::note(format_args!(
             "rangekv: new files in {path} can't be given to its owner ({error}): run \
              `chown -R --reference={path} {path}/` before the store starts"
-        );
+        ));
     }
     done
 }

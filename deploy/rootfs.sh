@@ -15,6 +15,9 @@ chmod 1777 "$root/tmp"
 # Debug symbols are two thirds of the binary. Function names stay, for panic messages.
 strip --strip-debug -o "$root/app" "$binary"
 chmod 755 "$root/app"
+# Under this name the program is a throwaway node. Compose files and Testcontainers call it so.
+mkdir -p "$root/usr/local/bin"
+ln -s /app "$root/usr/local/bin/redis-server"
 # ldd prints libraries as "NAME => PATH (…)", and the loader as a bare path.
 ldd "$binary" | grep -o '/[^ ]*' | while read -r library; do
     install -D -m 755 "$(readlink -f "$library")" "$root$library"

@@ -1,20 +1,21 @@
 //! The audit log's file: one JSON object per line.
 //!
 //! The file is opened for each line, so it can be moved away at any time. A line that can't be written goes to the
-//! ordinary log.
+//! ordinary log. A thread of its own writes the lines, so a disk that hangs holds up one request for a moment, and no other.
 //!
 //! Invariant: unauthenticated clients can't fill the disk. Fields are cut, refusals have a rate, and the file has a size.
 
 use anyhow::Context;
 use parking_lot::Mutex;
 use rangekv_net::audit::{self, AuditOutcome, Entry};
+use rangekv_runtime::line_writer::LineWriter;
 use rangekv_runtime::options::NodeOptions;
 use serde::Serialize;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::path::Path;
+use std::time::{Duration, Instant};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
@@ -26,6 +27,8 @@ const FIELD_CHARS_MAX: usize = 4096;
 const REFUSED_CHARS_MAX: usize = 200;
 /// So many refusals are written at once. After that one is written each second.
 const REFUSALS_MAX: u64 = 1000;
+/// A reply waits so long for its line to be in the file.
+const FLUSH_MAX: Duration = Duration::from_millis(200);
 
 /// Begins to keep the audit log. Fails if a file that the administrator has named can't be written.
 pub fn keep(options: &NodeOptions) -> anyhow::Result<()> {
@@ -37,19 +40,26 @@ pub fn keep(options: &NodeOptions) -> anyhow::Result<()> {
             Some(path.clone())
         }
     };
-    let log = Mutex::new(AuditLog {
-        path,
-        ..AuditLog::default()
+    let writer = LineWriter::start("audit", move |line| {
+        if let Err(error) = write(path.as_deref(), line) {
+            let line = &*String::from_utf8_lossy(line);
+            tracing::error!(%error, line, "the audit log can't be written");
+        }
+    })?;
+    let (log, began) = (Mutex::new(AuditLog::default()), Instant::now());
+    audit::keep_with(move |entry| {
+        let line = log.lock().line(entry, began.elapsed().as_secs());
+        match line {
+            Some(line) if writer.push(line.as_bytes()) => writer.flush(FLUSH_MAX),
+            Some(line) => tracing::error!(line, "the audit log can't be written: its disk hangs"),
+            None => {}
+        }
     });
-    let began = Instant::now();
-    audit::keep_with(move |entry| log.lock().add(entry, began.elapsed().as_secs()));
     Ok(())
 }
 
 #[derive(Default)]
 struct AuditLog {
-    /// `None` = standard output.
-    path: Option<PathBuf>,
     /// Each written refusal uses up one second. This is the first unused one, counted from the start.
     unused_second: u64,
     /// Refusals that were not written since the last line.
@@ -74,13 +84,14 @@ struct AuditLine<'a> {
 }
 
 impl AuditLog {
-    fn add(&mut self, entry: &Entry<'_>, second: u64) {
+    /// The line of `entry`; `None` = it is left out.
+    fn line(&mut self, entry: &Entry<'_>, second: u64) -> Option<String> {
         let (outcome, reason, chars_max) = match entry.outcome {
             AuditOutcome::Done => ("done", None, FIELD_CHARS_MAX),
             AuditOutcome::Failed(why) => ("failed", Some(why), FIELD_CHARS_MAX),
             AuditOutcome::Refused(_) if self.unused_second >= second + REFUSALS_MAX => {
                 self.omitted += 1;
-                return;
+                return None;
             }
             AuditOutcome::Refused(why) => {
                 self.unused_second = self.unused_second.max(second) + 1;
@@ -105,25 +116,23 @@ impl AuditLog {
             reason: reason.map(cut),
             refusals_omitted: Some(std::mem::take(&mut self.omitted)).filter(|n| *n > 0),
         };
-        let line = serde_json::to_string(&line).expect("our own types serialise");
-        if let Err(error) = self.write(format!("{line}\n").as_bytes()) {
-            tracing::error!(%error, line, "the audit log can't be written");
-        }
+        Some(serde_json::to_string(&line).expect("our own types serialise") + "\n")
     }
+}
 
-    fn write(&self, line: &[u8]) -> io::Result<()> {
-        let Some(path) = &self.path else {
-            return io::stdout().write_all(line);
-        };
-        let mut file = open(path)?;
-        file.write_all(line)?;
-        if file.metadata()?.len() >= FILE_BYTES_MAX {
-            let mut older = path.clone().into_os_string();
-            older.push(".1");
-            fs::rename(path, older)?;
-        }
-        Ok(())
+/// Without a `path`, the line goes to standard output.
+fn write(path: Option<&Path>, line: &[u8]) -> io::Result<()> {
+    let Some(path) = path else {
+        return io::stdout().write_all(line);
+    };
+    let mut file = open(path)?;
+    file.write_all(line)?;
+    if file.metadata()?.len() >= FILE_BYTES_MAX {
+        let mut older = path.as_os_str().to_owned();
+        older.push(".1");
+        fs::rename(path, older)?;
     }
+    Ok(())
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -139,9 +148,10 @@ mod tests {
     fn a_flood_of_refusals_is_counted_and_hides_no_change() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
-        let mut log = AuditLog {
-            path: Some(path.clone()),
-            ..AuditLog::default()
+        let mut log = AuditLog::default();
+        let mut add = |entry: &Entry<'_>, second| {
+            let line = log.line(entry, second).unwrap_or_default();
+            write(Some(&path), line.as_bytes()).unwrap();
         };
         let who = "é\n\"".repeat(1000);
         let entry = |outcome| Entry {
@@ -153,11 +163,11 @@ mod tests {
             outcome,
         };
         for _ in 0..REFUSALS_MAX + 7 {
-            log.add(&entry(AuditOutcome::Refused("wrong")), 50);
+            add(&entry(AuditOutcome::Refused("wrong")), 50);
         }
-        log.add(&entry(AuditOutcome::Done), 50);
-        log.add(&entry(AuditOutcome::Refused("again")), 51);
-        log.add(&entry(AuditOutcome::Refused("too soon")), 51);
+        add(&entry(AuditOutcome::Done), 50);
+        add(&entry(AuditOutcome::Refused("again")), 51);
+        add(&entry(AuditOutcome::Refused("too soon")), 51);
         let text = fs::read_to_string(&path).unwrap();
         let parse = |line| serde_json::from_str::<serde_json::Value>(line).unwrap();
         let lines: Vec<_> = text.lines().map(parse).collect();
@@ -170,7 +180,7 @@ mod tests {
         assert_eq!(again["who"].as_str().unwrap().chars().count(), 201);
 
         open(&path).unwrap().set_len(FILE_BYTES_MAX).unwrap();
-        log.add(&entry(AuditOutcome::Done), 52);
+        add(&entry(AuditOutcome::Done), 52);
         assert!(!path.exists() && dir.path().join("audit.log.1").exists());
     }
 }

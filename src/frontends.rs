@@ -37,7 +37,7 @@ const SWITCH_TIME: Duration = Duration::from_millis(200);
 pub struct Frontends {
     redis: Option<OpenFrontend>,
     /// Keeps the Redis port open after its frontend has closed.
-    redis_port: Option<OwnedFd>,
+    redis_port: Option<Vec<OwnedFd>>,
     dynamo: Option<OpenFrontend>,
     kv: Option<OpenFrontend>,
 }
@@ -77,18 +77,19 @@ impl Frontends {
         }
     }
 
-    /// Opens the Redis frontend with a thread for each of `places`.
+    /// Opens the Redis frontend with a thread for each of `places`. `CONFIG GET` shows the `parameters`.
     pub fn open_redis(
         &mut self,
         listener: Acceptor,
-        node: &Arc<RunningNode>,
-        site: &StatusServerState,
+        (node, site): (&Arc<RunningNode>, &StatusServerState),
         places: Vec<ThreadResources>,
-        config: session::Config,
+        options: &NodeOptions,
+        parameters: Vec<(&'static str, String)>,
         password: Option<PasswordHash>,
     ) -> anyhow::Result<()> {
         self.redis_port = Some(listener.hold_open().context("the Redis port")?);
-        let info = Arc::new(RedisInfoProvider::new(node.clone()));
+        let info = Arc::new(RedisInfoProvider::new(node.clone(), parameters));
+        let config = redis_config(options, usize::try_from(options.memory().replies)?);
         let mut frontend =
             RedisFrontend::new(config, node.cache.clone(), node.transactions.clone(), info);
         frontend.set_hub(node.hub.clone());
@@ -131,6 +132,14 @@ impl Frontends {
         }
     }
 
+    /// Answers what Redis clients have sent, and hangs up. For a node whose clients have no other node to go to.
+    pub async fn close_at_once(self) -> anyhow::Result<()> {
+        drop(self.redis_port);
+        try_join_all(self.redis.map(OpenFrontend::close))
+            .await
+            .map(drop)
+    }
+
     /// Answers what was read, then hangs up. `hand_over` tells the other stores of the stop.
     ///
     /// Redis clients get their replies before that. Sentinels then name another master, and some clients cut their connections at
@@ -160,7 +169,7 @@ impl Frontends {
 }
 
 /// The settings of the Redis frontend. Up to `replies_bytes` may wait for one client.
-pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Config {
+fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Config {
     let usual = session::Config::default();
     let clients_possible = FdBudget::of_this_process().clients;
     if clients_possible < usual.clients_max {
@@ -181,6 +190,7 @@ pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Con
             ..usual.limits
         },
         cluster_mode: options.redis_cluster_mode,
+        is_throwaway: options.is_throwaway,
         orders_pipelines: options.redis_ordered_pipelines,
         ..usual
     }

@@ -1,15 +1,20 @@
 //! The `rangekv` binary: reads the command line, and hands over to a command of [`rangekv_cli`] or starts a node.
 //!
 //! [`start`] gives a node's process a runtime, a log and signals. [`process`] runs the node from its start to its end: first its
-//! [`ports`] are opened, last its [`frontends`] for clients, as many as the [`fd_budget`] allows.
+//! [`ports`] are opened, last its [`frontends`] for clients, as many as the [`fd_budget`] allows. [`throwaway`] runs a node
+//! without a directory instead.
 
+// These macros panic at a closed pipe or a full disk.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
 #![allow(
     clippy::disallowed_methods,
     reason = "the shell: owns sockets, disks, threads and clocks, see clippy.toml"
 )]
 
+mod check;
 mod process;
 mod start;
+mod throwaway;
 
 mod audit;
 mod fd_budget;
@@ -35,6 +40,10 @@ fn main() -> ExitCode {
         CliCommand::Start(args) => run(args.plan(args.is_member()), file),
         CliCommand::Pd(args) => run(args.plan(), file),
         CliCommand::Demo(args) => cli::demo::demo(&args),
+        CliCommand::RedisServer(args) => match args.version() {
+            Some(version) => exit_code(output::print(version)),
+            None => args.plan().map_or_else(|it| it.exit(), throwaway::start),
+        },
         CliCommand::Cert(args) => cli::cert::cert(args),
         CliCommand::Ctl(args) => ctl::ctl(&args),
         CliCommand::Backup(args) => backup_restore::backup(&args),
@@ -45,10 +54,7 @@ fn main() -> ExitCode {
         CliCommand::Bench(args) => rangekv_bench::main(&args, |metrics| output::print(metrics)),
         CliCommand::Completions { shell } => exit_code(output::print(cli::completions(shell))),
         CliCommand::Man { directory } => exit_code(cli::write_manual(&directory)),
-        CliCommand::Version => {
-            println!("rangekv {}", *cli::VERSION);
-            ExitCode::SUCCESS
-        }
+        CliCommand::Version => exit_code(output::print(format!("rangekv {}", *cli::VERSION))),
     }
 }
 
@@ -60,7 +66,10 @@ fn run(plan: Result<StartOptions, UsageError>, file: Option<ConfigFile>) -> Exit
         (Err(invalid), None) => return invalid.exit(),
     };
     match start.settle() {
-        Ok(()) => start::start(start.options, start.log_format),
+        Ok(()) if start.is_check => check::check(start),
+        Ok(()) => start::start(&start.options, start.log_format, |stop| {
+            process::run(start.options.clone(), stop)
+        }),
         Err(why) => exit_code(Err(why)),
     }
 }

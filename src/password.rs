@@ -1,9 +1,13 @@
 //! The password that a node is started with, for Redis's user `default`.
 
 use anyhow::{ensure, Context};
+use rangekv_frontend::dynamo::SignatureVerifier;
+use rangekv_node::secrets::{PasswordReader, SecretHashes};
 use rangekv_router_redis::users::PasswordHash;
 use rangekv_runtime::options::NodeOptions;
+use rangekv_runtime::with_causes;
 use std::os::unix::ffi::OsStringExt;
+use std::sync::Arc;
 
 pub(super) const VARIABLE: &str = "RANGEKV_REQUIREPASS";
 
@@ -26,4 +30,27 @@ pub fn required(options: &NodeOptions) -> anyhow::Result<Option<PasswordHash>> {
         lines.len()
     );
     Ok(Some(PasswordHash::of(lines[0])))
+}
+
+/// The arguments of [`rangekv_node::secrets::run`]. There is a `verifier` if the node has a DynamoDB port.
+pub fn secrets(
+    options: &NodeOptions,
+    password: Option<PasswordHash>,
+    verifier: Option<&SignatureVerifier>,
+) -> (SecretHashes, PasswordReader) {
+    let hashes = SecretHashes {
+        password: password.clone().map(Into::into),
+        start_password: password.map(Into::into),
+        keys: verifier.map(|it| it.hash_of_file().into()),
+    };
+    let (options, first) = (options.clone(), hashes.password.clone());
+    // A variable never changes, and a pipe can be read only once.
+    if !(options.requirepass_file.as_ref()).is_some_and(|it| it.is_file()) {
+        return (hashes, Arc::new(move || Ok(first.clone())));
+    }
+    let read = move || match required(&options) {
+        Ok(password) => Ok(password.map(Into::into)),
+        Err(error) => Err(with_causes(&error)),
+    };
+    (hashes, Arc::new(read))
 }

@@ -2,7 +2,7 @@
 
 use super::fd_budget::FdBudget;
 use rangekv_net::acceptor::fd_budget::ConnectionQuota;
-use rangekv_net::acceptor::{Acceptor, ConnectionRules};
+use rangekv_net::acceptor::{Acceptor, ConnectionRules, Listener};
 use rangekv_net::listen::{bind, ListenAddress};
 use rangekv_net::tls::{TlsContext, HTTP1, HTTP2, LINK};
 use rangekv_node::identity::membership::StoreAddresses;
@@ -86,15 +86,14 @@ impl OpenPorts {
             let told = advertised(listener, &options.kv_http, remote).ok();
             told.or_else(|| Some(listener.local_addr().ok()?.to_string()))
         });
-        let [of_grpc, of_redis, of_http, of_dynamo, of_kv] = rules(options, tls);
+        let (quotas, [of_grpc, of_redis, of_http, of_dynamo, of_kv]) = rules(options, tls);
+        let socket = unix_socket(options)?;
+        let redis =
+            redis.map(|port| Vec::from_iter(socket.into_iter().chain([Listener::Tcp(port)])));
         Ok(OpenPorts {
-            quotas: PortQuotas([
-                ("clients", of_redis.quota.clone()),
-                ("gRPC", of_grpc.quota.clone()),
-                ("the status port", of_http.quota.clone()),
-            ]),
+            quotas,
             grpc: Acceptor::new(grpc, of_grpc),
-            redis: redis.map(|port| Acceptor::new(port, of_redis)),
+            redis: redis.map(|sockets| Acceptor::of_all(sockets, of_redis)),
             http: http.map(|port| Acceptor::new(port, of_http)),
             dynamo: dynamo.map(|port| Acceptor::new(port, of_dynamo)),
             kv: kv.map(|port| Acceptor::new(port, of_kv)),
@@ -104,8 +103,27 @@ impl OpenPorts {
     }
 }
 
-/// The rules of the ports, in the order of [`OpenPorts`].
-fn rules(options: &NodeOptions, tls: Option<Arc<TlsContext>>) -> [ConnectionRules; 5] {
+/// Listens on the Unix socket for Redis clients, if one is asked for.
+pub fn unix_socket(options: &NodeOptions) -> anyhow::Result<Option<Listener>> {
+    let listen = |path| Listener::unix(path, options.redis_socket_mode);
+    options.redis_socket.as_deref().map(listen).transpose()
+}
+
+/// The answers of `CONFIG GET` about Redis's sockets.
+pub fn redis_parameters(options: &NodeOptions, port: u16) -> Vec<(&'static str, String)> {
+    let socket = options.redis_socket.clone().unwrap_or_default();
+    vec![
+        ("port", port.to_string()),
+        ("unixsocket", socket.display().to_string()),
+        ("unixsocketperm", format!("{:o}", options.redis_socket_mode)),
+    ]
+}
+
+/// The quotas of the ports, and their rules in the order of [`OpenPorts`].
+pub fn rules(
+    options: &NodeOptions,
+    tls: Option<Arc<TlsContext>>,
+) -> (PortQuotas, [ConnectionRules; 5]) {
     let budget = FdBudget::of_this_process();
     let [links, redis, dynamo, kv] = ConnectionQuota::shared(budget.clients, budget.margin);
     // Unauthenticated connections leave most of a quota to others.
@@ -125,7 +143,7 @@ fn rules(options: &NodeOptions, tls: Option<Arc<TlsContext>>) -> [ConnectionRule
         unauthenticated_max: limit.div_ceil(2),
         ..usual(frontend, ConnectionQuota::evicting(limit))
     };
-    [
+    let all = [
         ConnectionRules {
             protocols: &[LINK, HTTP2, HTTP1],
             ..evicting("grpc", budget.grpc)
@@ -141,7 +159,12 @@ fn rules(options: &NodeOptions, tls: Option<Arc<TlsContext>>) -> [ConnectionRule
             ..usual("dynamodb", dynamo)
         },
         usual("kv", kv),
-    ]
+    ];
+    let quotas = [("clients", 1), ("gRPC", 0), ("the status port", 2)];
+    (
+        PortQuotas(quotas.map(|(whose, port)| (whose, all[port].quota.clone()))),
+        all,
+    )
 }
 
 /// A port without which a node can do, unless somebody has `asked_for` that very address. Logs `without` if it goes on without it.

@@ -20,11 +20,12 @@ use rangekv_frontend::{dynamo, http};
 use rangekv_net::acceptor::Acceptor;
 use rangekv_net::dial::Dialer;
 use rangekv_node::admin::history;
-use rangekv_node::health::monitor;
+use rangekv_node::health::{monitor, recorder};
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::identity::witness::ShutOutError;
 use rangekv_node::identity::{is_loopback, DataDir, FirstStartMode, Identity};
+use rangekv_node::secrets;
 use rangekv_node::world::World;
 use rangekv_proto::StoreId;
 use rangekv_runtime::backup_io::storage::{backup_task, BackupTarget};
@@ -32,6 +33,7 @@ use rangekv_runtime::files::FilesWithTimeout;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use rangekv_runtime::secure::access::AccessControl;
+use rangekv_runtime::service_manager::{notify_ready, notify_stopping};
 use rangekv_runtime::store_setup::{forever, prepare, spawn_all};
 use rangekv_runtime::worker_threads::damaged_files::delete_when_repaired;
 use rangekv_runtime::world::RealWorld;
@@ -48,6 +50,9 @@ use tonic_health::ServingStatus;
 
 /// The name of a store that is a cluster of one, unless it is given another.
 pub(super) const SINGLE_NAME: &str = "n1";
+
+/// Testcontainers and other tools wait for this line of Redis's log.
+pub(super) const READY_LINE: &str = "* Ready to accept connections";
 
 /// Leaders have this long to move away before the process stops.
 const DRAIN_MAX: Duration = Duration::from_secs(4);
@@ -83,6 +88,8 @@ pub async fn run(
     let started = Instant::now();
     security::use_secrets(&mut options);
     let running = Arc::default();
+    let data_dir = (!options.is_throwaway).then_some(&options.data_dir);
+    let last_write_ms = data_dir.and_then(|it| rangekv_runtime::files::last_write_ms(it));
     let (data, book) = open_directory(&mut options, &running)?;
     let mut background: JoinSet<anyhow::Result<()>> = JoinSet::new();
     let mut access = Arc::<AccessControl>::default();
@@ -121,12 +128,17 @@ pub async fn run(
         background.spawn(http::server::serve(listener, site.clone()));
     }
     let verifier = dynamo::SignatureVerifier::new(options.dynamo_credentials_file.as_deref())?;
+    let keys = ports.dynamo.as_ref().map(|_| &verifier);
+    let (hashes, reader) = super::password::secrets(&options, password.clone(), keys);
     let pages = options.dynamo_pages.clone();
     let dynamo = ports.dynamo.take().map(|port| (port, pages, verifier));
     let kv = ports.kv.take().map(|port| (port, password.is_some()));
     let mut frontends = Frontends::over_http(dynamo, kv, &here, &site);
 
     if membership.identity().is_none() {
+        if options.first_start != FirstStartMode::Single {
+            notify_ready("waiting for its cluster");
+        }
         tokio::select! {
             () = &mut shutdown => return Ok(()),
             obtained = lone_founder::obtain(&process, membership, &options) => obtained?,
@@ -155,10 +167,18 @@ pub async fn run(
     let worker = prepared.start_worker().await?;
     let health_reports = background.spawn(report_health(health.clone(), node.clone()));
     if let Some(listener) = ports.redis.take() {
-        let replies_bytes = usize::try_from(options.memory().replies)?;
-        let config = super::frontends::redis_config(&options, replies_bytes);
-        frontends.open_redis(listener, &node, &site, places, config, password)?;
+        let parameters = super::ports::redis_parameters(&options, listener.local_addr()?.port());
+        frontends.open_redis(
+            listener,
+            (&node, &site),
+            places,
+            &options,
+            parameters,
+            password,
+        )?;
     }
+    background.spawn(forever(secrets::run(node.node.clone(), hashes, reader)));
+    background.spawn(forever(recorder::run(node.node.clone(), last_write_ms)));
     start_background_work((&node, &site), backup, ports.quotas, &mut background);
     announce(&node, &here.access, ports.kv_address.as_deref());
 
@@ -168,6 +188,7 @@ pub async fn run(
         broken = frontends.broken() => Err(broken),
     };
     if outcome.is_ok() {
+        notify_stopping();
         site.stop();
         health_reports.abort();
         port::report(&health, ServingStatus::NotServing).await;
@@ -175,6 +196,7 @@ pub async fn run(
             closed = frontends.close(drain(&node)) => closed?,
             () = asked(&mut hurry, |stop| stop == ShutdownMode::AtOnce) => {}
         }
+        recorder::note_stop(&node.node).await;
     }
     end(&node, worker).await?;
     outcome
@@ -189,15 +211,18 @@ fn default_name(options: &NodeOptions, ports: &OpenPorts) -> String {
 }
 
 /// Starts what a member does besides serving.
-fn start_background_work(
+pub(super) fn start_background_work(
     (node, site): (&Arc<RunningNode>, &Arc<StatusServerState>),
     backup: Option<BackupTarget>,
     quotas: PortQuotas,
     background: &mut JoinSet<anyhow::Result<()>>,
 ) {
+    rangekv_runtime::log::follow_level(&node.metadata);
     spawn_all(vec![backup_task(node.clone(), backup)], background);
     spawn_all(node.data_tasks(), background);
-    background.spawn(forever(delete_when_repaired(node.clone())));
+    if !node.is_throwaway {
+        background.spawn(forever(delete_when_repaired(node.clone())));
+    }
     background.spawn(rangekv_runtime::search::run(node.clone()));
     let counters = site.clone();
     background.spawn(forever(history::keep(node.node.clone(), move || {
@@ -227,7 +252,10 @@ fn open_directory(
 }
 
 /// Waits for a matching request to stop. A process that nobody can ask to stop runs for ever.
-async fn asked(stop: &mut watch::Receiver<ShutdownMode>, is_wanted: impl Fn(ShutdownMode) -> bool) {
+pub(super) async fn asked(
+    stop: &mut watch::Receiver<ShutdownMode>,
+    is_wanted: impl Fn(ShutdownMode) -> bool,
+) {
     if stop.wait_for(|stop| is_wanted(*stop)).await.is_err() {
         std::future::pending().await
     }
@@ -254,7 +282,7 @@ async fn report_health(health: HealthReporter, node: Arc<RunningNode>) -> anyhow
     }
 }
 
-fn failed(ended: Option<Result<anyhow::Result<()>, JoinError>>) -> anyhow::Error {
+pub(super) fn failed(ended: Option<Result<anyhow::Result<()>, JoinError>>) -> anyhow::Error {
     match ended {
         Some(Ok(Err(error))) => error,
         Some(Err(panicked)) => panicked.into(),
@@ -283,7 +311,7 @@ async fn drain(node: &RunningNode) {
 }
 
 /// Ends the worker and makes everything durable.
-async fn end(node: &Arc<RunningNode>, worker: JoinHandle<Worker>) -> anyhow::Result<()> {
+pub(super) async fn end(node: &Arc<RunningNode>, worker: JoinHandle<Worker>) -> anyhow::Result<()> {
     node.mailbox.close();
     let mut joining = tokio::task::spawn_blocking(move || worker.join().is_ok());
     let ended = loop {
@@ -344,6 +372,9 @@ fn announce(node: &RunningNode, access: &AccessControl, kv: Option<&str>) {
     if let Some(kv) = kv {
         lines.push(format!("  kv     {scheme}://{kv}/kv/"));
     }
+    rangekv_runtime::log::flush();
+    lines.extend((!redis.is_empty()).then(|| READY_LINE.into()));
+    notify_ready("serving");
     // The output may lie on a full disk, which the node must start to empty.
     if let Err(error) = output::print(lines.join("\n")) {
         tracing::warn!(error, "the addresses can't be printed");

@@ -59,7 +59,9 @@ pub async fn handle(
         None if is_damage(&error) => with_causes(&error),
         _ => return Err(error),
     };
-    rangekv_runtime::service_manager::notify_ready("its files are damaged: asking the cluster to replace this store");
+    rangekv_runtime::service_manager::notify_ready(
+        "its files are damaged: asking the cluster to replace this store",
+    );
     let leaving = async {
         check_movable(membership.path()).map_err(|error| error.to_string())?;
         leave(world, membership, &options.contacts.grpc, &damage).await

@@ -11,6 +11,7 @@ use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::secure::dir::{stem, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD};
 use rangekv_runtime::secure::issue_certs;
 use rangekv_runtime::secure::reload::CredentialWatcher;
+use rangekv_runtime::secure::SecureOptions;
 
 /// Makes a store ask for the password and the access key in its directory, unless it was given others.
 pub fn use_secrets(options: &mut NodeOptions) {
@@ -42,6 +43,40 @@ pub fn open(
         return Ok(None);
     };
     let (dir, shown) = (&secure.dir, secure.dir.0.display());
+    let (me, is_missing) = plan(options, secure, data, book)?;
+    if !dir.has(CA)? {
+        issue_certs::create_authority(dir)?;
+        tracing::info!(dir = %shown, "made a certificate authority and the first administrator's secrets");
+    }
+    if is_missing {
+        let hosts = hosts(options);
+        issue_certs::create_certificate(dir, dir, &me, &hosts, issue_certs::DAYS)?;
+        tracing::info!(dir = %shown, ?hosts, "made this node's certificate");
+    }
+    CredentialWatcher::open(secure, me).map(Some)
+}
+
+/// Fails as [`open`] would, and writes nothing. Returns whether the directory has an authority yet, and so its secrets.
+pub fn check(
+    options: &NodeOptions,
+    secure: &SecureOptions,
+    data: &DataDir,
+    book: &AddressBook,
+) -> anyhow::Result<bool> {
+    if let (me, false) = plan(options, secure, data, book)? {
+        CredentialWatcher::open(secure, me)?;
+    }
+    secure.dir.has(CA)
+}
+
+/// Returns the name in the node's certificate, and whether the node has to make that certificate. Fails if it can't.
+fn plan(
+    options: &NodeOptions,
+    secure: &SecureOptions,
+    data: &DataDir,
+    book: &AddressBook,
+) -> anyhow::Result<(Principal, bool)> {
+    let (dir, shown) = (&secure.dir, secure.dir.0.display());
     let is_alone = options.first_start == FirstStartMode::Single && book.all().len() <= 1;
     let name = match data.identity().map(|me| &me.name).or(options.name.as_ref()) {
         Some(name) => name,
@@ -55,20 +90,15 @@ pub fn open(
             "--secure '{shown}' holds no {CA}, and all nodes need the same one. On one machine, run `rangekv cert \
              create-ca DIR` once, then `rangekv cert create-node DIR {name} HOST --out OTHER`, and copy OTHER here"
         );
-        issue_certs::create_authority(dir)?;
-        tracing::info!(dir = %shown, "made a certificate authority and the first administrator's secrets");
+        return Ok((me, true));
     }
     let file = format!("{}.crt", stem(&me));
-    if !dir.has(&file)? {
-        ensure!(
-            dir.has(CA_KEY)?,
-            "--secure '{shown}' holds no {file}: `rangekv cert create-node DIR {name} HOST` makes it"
-        );
-        let hosts = hosts(options);
-        issue_certs::create_certificate(dir, dir, &me, &hosts, issue_certs::DAYS)?;
-        tracing::info!(dir = %shown, file, ?hosts, "made this node's certificate");
-    }
-    CredentialWatcher::open(secure, me).map(Some)
+    let is_missing = !dir.has(&file)?;
+    ensure!(
+        !is_missing || dir.has(CA_KEY)?,
+        "--secure '{shown}' holds no {file}: `rangekv cert create-node DIR {name} HOST` makes it"
+    );
+    Ok((me, is_missing))
 }
 
 /// The hosts at which clients are told to reach this node.

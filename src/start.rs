@@ -1,6 +1,6 @@
-//! `rangekv start`: the process's runtime, logging and signals around [`run`].
+//! `rangekv start`: the process's runtime, logging and signals around a node.
 
-use super::process::{run, ShutdownMode};
+use super::process::ShutdownMode;
 use rangekv_cli::terminal::exit_code;
 use rangekv_router_redis::server::THREADS as REDIS_THREADS;
 use rangekv_runtime::log::{log, LogFormat, StdioLogFiles};
@@ -15,9 +15,13 @@ use tokio::sync::watch;
 /// Name of the runtime's threads.
 const IO_THREADS: &str = "io";
 
+/// Runs a node until it is told to stop.
+pub trait NodeRunner: AsyncFnOnce(watch::Receiver<ShutdownMode>) -> anyhow::Result<()> {}
+impl<F: AsyncFnOnce(watch::Receiver<ShutdownMode>) -> anyhow::Result<()>> NodeRunner for F {}
+
 /// Runs a node until SIGTERM or SIGINT. A second signal skips moving leaders away. SIGHUP reopens the log; with
 /// `--secure`, [`CredentialWatcher`](rangekv_runtime::secure::reload::CredentialWatcher) hears it as well.
-pub fn start(options: NodeOptions, log_format: LogFormat) -> ExitCode {
+pub fn start(options: &NodeOptions, log_format: LogFormat, run: impl NodeRunner) -> ExitCode {
     log(log_format);
     end_with_panics_of_threads();
     keep_files_from_others();
@@ -29,7 +33,9 @@ pub fn start(options: NodeOptions, log_format: LogFormat) -> ExitCode {
             tracing::warn!(%error, "this process may outlive its parent");
         }
     }
-    exit_code(block_on(options).map_err(|error| with_causes(&error)))
+    let ended = block_on(options, run).map_err(|error| with_causes(&error));
+    rangekv_runtime::log::flush();
+    exit_code(ended)
 }
 
 /// Makes the files of this process unreadable for other users and groups. They hold all data, and the secrets of access keys.
@@ -47,6 +53,7 @@ fn end_with_panics_of_threads() {
         if rangekv_model::meter::is_tolerated() {
             return;
         }
+        rangekv_runtime::log::flush();
         report(panic);
         match std::thread::current().name() {
             Some(IO_THREADS | REDIS_THREADS | SNAPSHOT_THREADS) => {}
@@ -56,7 +63,7 @@ fn end_with_panics_of_threads() {
     }));
 }
 
-fn block_on(options: NodeOptions) -> anyhow::Result<()> {
+fn block_on(options: &NodeOptions, run: impl NodeRunner) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(options.runtime_threads())
         .thread_name(IO_THREADS)
@@ -82,6 +89,6 @@ fn block_on(options: NodeOptions) -> anyhow::Result<()> {
                 stop.send_replace(mode);
             }
         });
-        run(options, stopped).await
+        run(stopped).await
     })
 }

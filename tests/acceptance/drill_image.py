@@ -1,6 +1,7 @@
 """Rows D: the image by itself, and the systemd unit."""
 
 import json
+import os
 import pathlib
 import re
 import shutil
@@ -132,3 +133,22 @@ class Drill(Base):
         assert type_(f"{cli} GET greeting") == "hello"
         assert redis("127.0.0.1", "GET", "greeting", port=port).startswith("NOAUTH")
         assert host.exec("probe")[0] == 0
+        for closed in 8000, 8080, 9080:
+            assert "Connection refused" in redis(host, "PING", port=closed), closed
+
+    @apart
+    def test_D7_testcontainers_needs_only_another_image(self):
+        self.image_only()
+        # Its reaper is an image of a registry.
+        os.environ["TESTCONTAINERS_RYUK_DISABLED"] = "true"
+        from testcontainers.community.redis import RedisContainer
+
+        for password in None, "secret":
+            with RedisContainer(self.lab.image, password=password) as container:
+                client, wrapped = container.get_client(), container.get_wrapped_container()
+                assert client.set("greeting", "hello") and client.get("greeting") == b"hello"
+                assert client.info()["rangekv_throwaway"] == int(bool(password))
+                until("the line for which other languages wait", lambda: b"* Ready to accept connections" in wrapped.logs())
+                until("the health check passes", lambda: container.exec(["/app", "probe"]).exit_code == 0)
+                wrapped.reload()
+                assert "Uid:\t65532" in pathlib.Path(f"/proc/{wrapped.attrs['State']['Pid']}/status").read_text()

@@ -72,7 +72,7 @@ def install(site):
 def back_up(site):
     processes = site.processes()
     site.play(f"{PLAY} -e rangekv_backup_to=/backups/kv", refusal="do not share /backups/kv")
-    site.lines["n2"] = "rangekv_backup_to=/home/kv"
+    site.lines["n2"] = "rangekv_backup_to=/home"
     site.play(refusal="keep files below /home")
     assert site.processes() == processes
     site.lines["n2"] = "rangekv_backup_to=/backups/kv"

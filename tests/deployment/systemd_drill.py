@@ -97,8 +97,8 @@ def wrong_configuration(machine):
     process = machine.type("systemctl show -P MainPID rangekv")
     [check, *_] = block("docs/guides/upgrade.md", "systemctl restart")
     machine.type(check, f"cp {CONFIG} good.toml")
-    for edit, complaint in ("s/backup-to/backup-too/", "backup-too"), ("s|/backups/kv|/home/kv|", "/home/kv"):
-        machine.type("install -d -o rangekv /home/kv", f"sed '{edit}' good.toml > {CONFIG}", f"if {check}; then exit 1; fi")
+    for edit, complaint in ("s/backup-to/backup-too/", "backup-too"), ("s|/backups/kv|/home|", "/home can't be written"):
+        machine.type("install -d -o rangekv /home", f"sed '{edit}' good.toml > {CONFIG}", f"if {check}; then exit 1; fi")
         until("the log says why", lambda: complaint in machine.type("journalctl -u rangekv"))
     assert machine.type("systemctl show -P MainPID rangekv") == process
     machine.type(f"sed /^secure/d good.toml > {CONFIG}", "if systemctl restart rangekv; then exit 1; fi")

@@ -13,6 +13,16 @@ fn keys_are_evicted_or_writes_refused_beyond_maxmemory() {
 }
 
 #[test]
+fn a_throwaway_node_stands_in_for_redis_server() {
+    check("../production/throwaway.py");
+}
+
+#[test]
+fn a_service_is_checked_and_notifies_and_has_a_unix_socket() {
+    check("checking.py");
+}
+
+#[test]
 fn a_confined_user_sees_no_other_database_on_any_node() {
     check("../production/confined.py");
 }

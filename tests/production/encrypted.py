@@ -34,8 +34,8 @@ def found_in(path):
 
 def make_volume():
     shell("mount -t tmpfs none /mnt", "mkdir /mnt/system", "truncate -s 2G disk", "truncate -s 8M system", "mkfs.ext4 -q system", "mount system /mnt/system")
-    shell(block("docs/guides/encryption-at-rest.md", "/dev/urandom")[-1])
-    shell(replaced("\n".join(block("docs/guides/encryption-at-rest.md", "fscrypt encrypt")), "/etc/fscrypt.conf", "$FSCRYPT_CONF"))
+    shell(block("docs/guides/secrets/encryption-at-rest.md", "/dev/urandom")[-1])
+    shell(replaced("\n".join(block("docs/guides/secrets/encryption-at-rest.md", "fscrypt encrypt")), "/etc/fscrypt.conf", "$FSCRYPT_CONF"))
     # The search must find this file, which lies beside the encrypted directory.
     Path("/mnt/rangekv/control").write_text(CONTROL)
 
@@ -43,7 +43,7 @@ def make_volume():
 def search_and_unlock():
     shell("umount n1 /mnt/rangekv")
     assert found_in("disk") == {CONTROL}
-    shell(*block("docs/guides/encryption-at-rest.md", "fscrypt unlock"))
+    shell(*block("docs/guides/secrets/encryption-at-rest.md", "fscrypt unlock"))
 
 
 def check():
@@ -58,7 +58,7 @@ def check():
         assert "encrypted-volumes" in str(error), error
     else:
         raise AssertionError("SSESpecification is accepted without the declaration")
-    [declare] = block("docs/guides/encryption-at-rest.md", "encrypted-volumes")
+    [declare] = block("docs/guides/secrets/encryption-at-rest.md", "encrypted-volumes")
     node.ctl(replaced(declare, "rangekv ctl ", ""))
     dynamo.create_table(**TABLE)
     dynamo.put_item(TableName="secrets", Item={"id": {"S": ITEM}})

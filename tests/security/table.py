@@ -224,6 +224,10 @@ def check_no_way_around_redis():
     """Without TLS, the key-value port is open only while Redis is."""
     anybody = Caller(tls=False)
     node.stop()
+    # A node that has demanded TLS starts without it only after this step.
+    node.start("--secure certs --allow-plain")
+    node.wait()
+    node.stop()
     node.start("--requirepass-file certs/redis-password")
     node.wait(tls=False)
     assert not anybody.may("key-value", "GET /kv/get")

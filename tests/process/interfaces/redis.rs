@@ -127,6 +127,15 @@ fn scripts_and_large_values_over_many_ranges() {
 /// Celery, RQ, BullMQ and three kinds of locks.
 #[test]
 fn applications_run_unchanged() {
+    run_applications(&["bullmq_queue", "celery_tasks", "locks", "rq_jobs"]);
+}
+
+#[test]
+fn applications_run_as_the_confined_users_of_the_guide() {
+    run_applications(&["confined_users"]);
+}
+
+fn run_applications(names: &[&str]) {
     let cluster = of_many_ranges();
     let python =
         PathBuf::from(env!("CARGO_BIN_EXE_rangekv")).with_file_name("../applications/bin/python3");
@@ -139,7 +148,7 @@ fn applications_run_unchanged() {
             ),
         ])
         .args(cluster.redis_addresses().iter().map(ToString::to_string))
-        .args(["bullmq_queue", "celery_tasks", "locks", "rq_jobs"])
+        .args(names)
         .output()
         .expect("the Python that `./x setup` installs");
     println!("{}", String::from_utf8_lossy(&output.stdout));

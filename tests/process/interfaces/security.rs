@@ -20,6 +20,16 @@ fn a_cluster_goes_to_tls_and_to_new_certificates_without_a_failed_request() {
 }
 
 #[test]
+fn secrets_are_rotated_as_the_guide_says_and_each_slip_fails_a_check() {
+    check("rotation.py");
+}
+
+#[test]
+fn outputs_that_hang_or_are_closed_stop_neither_a_node_nor_a_command() {
+    check("outputs.py");
+}
+
+#[test]
 fn unauthenticated_clients_hold_neither_memory_nor_connections() {
     check("unauthenticated.py");
 }

@@ -31,10 +31,10 @@ def fails():
     raise KeyError("as it should")
 
 
-def run(nodes):
+def run(nodes, results_db=2):
     app.conf.update(
         broker_url=f"redis://{nodes[0]}/1",
-        result_backend=f"redis://{nodes[1]}/2",
+        result_backend=f"redis://{nodes[1]}/{results_db}",
         result_expires=1000,
         broker_transport_options={"priority_steps": [0, 5], "visibility_timeout": 600},
         worker_send_task_events=True,

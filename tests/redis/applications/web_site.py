@@ -62,8 +62,8 @@ def cached(node):
         cache.clear()
 
 
-def of_django(nodes):
-    servers = [f"redis://{node}/3" for node in nodes]
+def of_django(nodes, db=3):
+    servers = [f"redis://{node}/{db}" for node in nodes]
     settings.configure(
         CACHES={
             "default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": servers[0]},

@@ -49,10 +49,10 @@ pub fn keep(options: &NodeOptions) -> anyhow::Result<()> {
     let (log, began) = (Mutex::new(AuditLog::default()), Instant::now());
     audit::keep_with(move |entry| {
         let line = log.lock().line(entry, began.elapsed().as_secs());
-        match line {
-            Some(line) if writer.push(line.as_bytes()) => writer.flush(FLUSH_MAX),
-            Some(line) => tracing::error!(line, "the audit log can't be written: its disk hangs"),
-            None => {}
+        if let Some(line) =
+            line.filter(|it| !writer.push(it.as_bytes()) || !writer.flush(FLUSH_MAX))
+        {
+            tracing::error!(line, "the audit log may lack this line: its disk hangs");
         }
     });
     Ok(())

@@ -88,8 +88,7 @@ pub async fn run(
     let started = Instant::now();
     security::use_secrets(&mut options);
     let running = Arc::default();
-    let data_dir = (!options.is_throwaway).then_some(&options.data_dir);
-    let last_write_ms = data_dir.and_then(|it| rangekv_runtime::files::last_write_ms(it));
+    let last_write_ms = rangekv_runtime::files::last_write_ms(&options.data_dir);
     let (data, book) = open_directory(&mut options, &running)?;
     let mut background: JoinSet<anyhow::Result<()>> = JoinSet::new();
     let mut access = Arc::<AccessControl>::default();
@@ -108,6 +107,7 @@ pub async fn run(
     let remote = has_remote_members(&options, &data, &book);
     let mut ports = OpenPorts::open(&options, access.tls.clone(), remote).await?;
     security::warn_if_open(&options, &ports)?;
+    rangekv_runtime::secure::marker::record(&options, &*data.files);
     let default_name = default_name(&options, &ports);
     let (name, addresses) = (options.name.clone(), ports.addresses.clone());
     let here = LocalStoreHandle {
@@ -166,6 +166,7 @@ pub async fn run(
     rangekv_runtime::quarantine::start(&node).context("the thread for crashes")?;
     let worker = prepared.start_worker().await?;
     let health_reports = background.spawn(report_health(health.clone(), node.clone()));
+    secrets::offer_password(&node.node, &hashes).await;
     if let Some(listener) = ports.redis.take() {
         let parameters = super::ports::redis_parameters(&options, listener.local_addr()?.port());
         frontends.open_redis(

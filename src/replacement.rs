@@ -24,7 +24,6 @@ use std::sync::Arc;
 pub fn open_data_dir(options: &mut NodeOptions) -> anyhow::Result<DataDir> {
     marker::check(options)?;
     let mut data = DataDir::open(&options.data_dir)?;
-    marker::record(options, &*data.files);
     let Some(replacement) = ReplacementRecord::read(&*data.files)?.filter(|it| it.is_removed)
     else {
         return Ok(data);

@@ -5,7 +5,7 @@ use anyhow::{Context, Error};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use rangekv_net::tls::{Principal, Role};
-use rangekv_runtime::secure::dir::{stem, SecureDir, CA};
+use rangekv_runtime::secure::dir::{stem, SecureDir, CA, DYNAMO_CREDENTIALS, REDIS_PASSWORD};
 use rangekv_runtime::secure::issue_certs::{self, AUTHORITY_DAYS, DAYS, OWN_HOSTS};
 use rangekv_runtime::with_causes;
 use std::path::PathBuf;
@@ -161,6 +161,7 @@ impl CertificateArgs {
         if hosts.is_empty() {
             hosts.clone_from(&earlier.hosts);
         }
+        let secrets = [REDIS_PASSWORD, DYNAMO_CREDENTIALS].map(|name| (name, out.read(name).ok()));
         issue_certs::create_certificate(&dir, &out, &principal, &hosts, days)?;
         let made = out
             .pem(Some(&stem(&principal)))?
@@ -178,6 +179,11 @@ impl CertificateArgs {
                 text += &format!("\nWarning: it is no longer valid for {}", lost.join(", "));
             } else if hosts.iter().all(|it| OWN_HOSTS.contains(&&it[..])) {
                 text += "\nWarning: clients on other machines will refuse it, since no other host was given or found in an earlier certificate";
+            }
+        }
+        for (name, before) in secrets {
+            if before.is_some() && before != out.read(name).ok() {
+                text += &format!("\nWarning: {name} differed, and is replaced by the authority's copy. Check that the cluster uses that one");
             }
         }
         Ok(text)

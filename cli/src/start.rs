@@ -627,7 +627,7 @@ impl StartArgs {
     }
 
     fn redis_map(&self) -> Result<BTreeMap<String, String>, UsageError> {
-        const FLAG: &str = "--redis-map (--raftRedisMap)";
+        const FLAG: &str = "--redis-map";
         let mut map = BTreeMap::new();
         for entry in entries(&self.redis_map) {
             let malformed = || {
@@ -650,7 +650,7 @@ impl StartArgs {
 
     fn join(&self) -> Result<Vec<Address>, UsageError> {
         entries(&self.join)
-            .map(|entry| address::check("--join (--pd, JOIN_ADDR)", entry))
+            .map(|entry| address::check("--join", entry))
             .collect()
     }
 
@@ -661,9 +661,9 @@ impl StartArgs {
             return Ok(());
         }
         let missing = match (name, given(&self.address), self.given_data_dir()) {
-            (None, ..) => "NODE_ID (--id), the name of this store",
-            (_, None, _) => "RAFT_ADDR (--address), its gRPC address as host:port",
-            (.., None) => "DATA_DIR (--data-dir), where it keeps its data",
+            (None, ..) => "--id (NODE_ID), the name of this store",
+            (_, None, _) => "--address (RAFT_ADDR), its gRPC address as host:port",
+            (.., None) => "--data-dir (DATA_DIR), where it keeps its data",
             _ => return Ok(()),
         };
         let why = format!("to join a cluster, a store needs {missing}");
@@ -684,7 +684,7 @@ impl StartArgs {
         let Some(name) = name else {
             return Err(UsageError(format!(
                 "--bootstrap-members '{all}': which of them is this store? Expected its name in \
-                 --id (--raftId)"
+                 --id"
             )));
         };
         let Some(own) = members.iter().find(|member| member.name == name) else {

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - While any node has a password, `default` needs one on all nodes.
 //! - Files replace the cluster's password only when all stores were started with the same new one, and no command has changed the old one.
+//! - A start counts once: after its password was accepted, or its file has changed, only another start can replace the password.
 
 use crate::admin::failure::AdminError;
 use crate::admin::{read_state, ClusterAdmin};
@@ -26,6 +27,8 @@ const NODE_KEYS: &str = "node-keys/";
 /// The last password that the files have given to the cluster, or have had in common with it.
 const AGREED_PASSWORD: &str = "agreed-password";
 const PERIOD: Duration = Duration::from_secs(1);
+/// A start waits so long for the cluster to take its new password.
+const OFFER_MAX: Duration = Duration::from_secs(2);
 
 /// Reads the hash of the node's password; `None` = it has none. It may wait for the disk.
 pub type PasswordReader = Arc<dyn Fn() -> Result<Option<Bytes>, String> + Send + Sync>;
@@ -35,7 +38,7 @@ pub type PasswordReader = Arc<dyn Fn() -> Result<Option<Bytes>, String> + Send +
 pub struct SecretHashes {
     /// Of the password in its file or variable.
     pub password: Option<Bytes>,
-    /// Of the password that it was started with.
+    /// Of the password that it was started with, as long as that may replace the cluster's.
     pub start_password: Option<Bytes>,
     /// Of the access keys in its file. Empty = it has no file, `None` = it has no DynamoDB port.
     pub keys: Option<Bytes>,
@@ -55,6 +58,15 @@ pub struct LocalSecrets {
     pub mismatches: Mutex<SecretMismatches>,
 }
 
+/// Publishes a password that the cluster does not accept, before clients are let in: this start may be the last that it waits for.
+pub async fn offer_password(node: &Node, own: &SecretHashes) {
+    if (own.compare(&node.metadata.latest().records, &[]).password).is_some() {
+        // After a failure, `run` tries again.
+        let offer = store(node, own);
+        node.world.timeout(OFFER_MAX, offer).await;
+    }
+}
+
 /// Keeps the node's records and [`SecretMismatches`] up to date, until the process ends.
 pub async fn run(node: Arc<Node>, mut own: SecretHashes, reader: PasswordReader) {
     node.secrets.reader.get_or_init(|| reader);
@@ -65,6 +77,7 @@ pub async fn run(node: Arc<Node>, mut own: SecretHashes, reader: PasswordReader)
         if let Some(set) = node.metadata.confirmed(&*node.world, PERIOD).await {
             let stores = node.heartbeats.state.lock().stores().to_vec();
             let mut records = set.records.clone();
+            own.forget_used_start(&records);
             own.publish(&mut records, me, &stores);
             if records != set.records {
                 if let Err(error) = store(&node, &own).await {
@@ -91,11 +104,14 @@ pub(crate) async fn read_password(node: &Node) -> Result<Option<Bytes>, String> 
 
 async fn store(node: &Node, own: &SecretHashes) -> Result<(), AdminError> {
     let stores = read_state(node).await?.stores;
-    let publish = |records: &mut MetadataByName| {
-        own.publish(records, node.identity.store, &stores);
-        Ok(())
-    };
-    ClusterAdmin::of(node).change_metadata(publish).await
+    let publish =
+        |records: &mut MetadataByName| Ok(own.publish(records, node.identity.store, &stores));
+    if ClusterAdmin::of(node).change_metadata(publish).await? {
+        tracing::warn!(
+            "all stores were started with a new Redis password, which replaces the cluster's"
+        );
+    }
+    Ok(())
 }
 
 /// If the user `default` needs no password, gives it the `preferred` one, or else that of any node.
@@ -108,8 +124,14 @@ pub(crate) fn close_default_user(records: &mut MetadataByName, preferred: Option
 }
 
 impl SecretHashes {
-    /// Writes the records of the store `me`, and what follows from them for the user `default`.
-    fn publish(&self, records: &mut MetadataByName, me: u64, stores: &[StoreRecord]) {
+    fn forget_used_start(&mut self, records: &MetadataByName) {
+        let accepted = default_passwords(records).unwrap_or_default();
+        (self.start_password)
+            .take_if(|it| accepted.contains(it) || self.password.as_ref() != Some(it));
+    }
+
+    /// Writes the records of the store `me`, and what follows from them for the user `default`. Returns whether it replaces its password.
+    fn publish(&self, records: &mut MetadataByName, me: u64, stores: &[StoreRecord]) -> bool {
         let (removed, present): (Vec<_>, Vec<_>) =
             (stores.iter()).partition(|it| StoreState::of(it) == StoreState::Removed);
         // A cluster without any file of keys needs no records.
@@ -129,7 +151,7 @@ impl SecretHashes {
         close_default_user(records, None);
 
         let Some(password) = &self.password else {
-            return;
+            return false;
         };
         let [is_in_all_files, is_started_with] = [NODE_PASSWORD, START_PASSWORD].map(|prefix| {
             let mut stores = present
@@ -143,8 +165,10 @@ impl SecretHashes {
             let before = records.insert(AGREED_PASSWORD.into(), password.clone());
             if before.is_some_and(|before| before != password && accepted == [before]) {
                 set_default_password(records, password);
+                return true;
             }
         }
+        false
     }
 
     /// Of stores with different access keys, only those in the largest group have no mismatch.
@@ -213,8 +237,9 @@ mod tests {
         /// Lets all nodes publish twice. A third time must change nothing.
         fn settle(&mut self) {
             for round in 0..3 {
-                for (id, node) in (0..).zip(&self.nodes) {
+                for (id, node) in (0..).zip(&mut self.nodes) {
                     let before = self.records.clone();
+                    node.forget_used_start(&before);
                     node.publish(&mut self.records, id, &self.stores);
                     assert!(round < 2 || before == self.records);
                 }
@@ -272,6 +297,17 @@ mod tests {
         cluster.expect("set", [false; 3]);
         (0..3).for_each(|node| cluster.start(node, Some("c")));
         cluster.expect("c", [false; 3]);
+    }
+
+    #[test]
+    fn a_start_does_not_bring_back_a_password_that_was_withdrawn() {
+        let mut cluster = Cluster::new();
+        (0..3).for_each(|node| cluster.start(node, Some("stolen")));
+        set_default_password(&mut cluster.records, &hash("b"));
+        for (file, mismatches) in [("b", false), ("stolen", true)] {
+            (0..3).for_each(|node| cluster.write_file(node, Some(file)));
+            cluster.expect("b", [mismatches; 3]);
+        }
     }
 
     #[test]

@@ -66,13 +66,15 @@ impl LineWriter {
     }
 
     /// Waits until the lines so far are written, `within` this time. After one wait in vain, nobody waits until the thread has caught up.
-    pub fn flush(&self, within: Duration) {
+    /// Returns whether they are written.
+    pub fn flush(&self, within: Duration) -> bool {
         let mut queue = self.queue.lock();
         let (wanted, deadline) = (queue.queued, Instant::now() + within);
         while queue.written < wanted && !queue.is_behind {
             let is_late = self.changed.wait_until(&mut queue, deadline).timed_out();
             queue.is_behind |= is_late && queue.written < wanted;
         }
+        queue.written >= wanted
     }
 }
 

@@ -69,7 +69,7 @@ pub fn log(format: LogFormat) {
 
 /// Waits briefly until the lines so far are written. Call it before the process ends.
 pub fn flush() {
-    WRITER.get().inspect(|writer| writer.flush(FLUSH_MAX));
+    WRITER.get().map(|writer| writer.flush(FLUSH_MAX));
 }
 
 /// Changes how much this process logs. `level` is a value of [`LOG_LEVEL`]; `None` = `RANGEKV_LOG` decides again.

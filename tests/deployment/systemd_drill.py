@@ -95,7 +95,7 @@ def scrape(machine):
 
 def wrong_configuration(machine):
     process = machine.type("systemctl show -P MainPID rangekv")
-    [check, *_] = block("docs/guides/upgrade.md", "systemctl restart")
+    check = block("docs/guides/upgrade.md", "systemctl restart")[0].split(" && ")[0]
     machine.type(check, f"cp {CONFIG} good.toml")
     for edit, complaint in ("s/backup-to/backup-too/", "backup-too"), ("s|/backups/kv|/home|", "/home can't be written"):
         machine.type("install -d -o rangekv /home", f"sed '{edit}' good.toml > {CONFIG}", f"if {check}; then exit 1; fi")

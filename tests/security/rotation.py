@@ -80,7 +80,7 @@ def passwords():
     assert client(n3, old).acl_log(1)[0]["client-info"]["laddr"] == n3.address("Redis")
     assert client(n1, old).acl_log_reset() and client(n2, old).acl_log() == []
 
-    type_(block("docs/guides/secrets/rotate-secrets.md", "GENPASS"))
+    type_(block("docs/guides/secrets/rotate-secrets.md", "new-password"))
     new = secret("redis-password")
     assert new != old and accepting(old) == accepting(new) == [True] * 3
     distribute("redis-password", [n1, n2])
@@ -102,6 +102,8 @@ def certificates():
     rangekv(f"{renew} certs-n2 db2.example.com {n2.host}")
     assert f"db2.example.com, {n2.host}, localhost" in rangekv(f"{renew} elsewhere")
     assert "Warning" not in rangekv("cert create-node certs n3 --out certs-n3")
+    Path("elsewhere/redis-password").write_text("another")
+    assert "Warning: redis-password differed" in rangekv(f"{renew} elsewhere")
     assert "Warning: clients on other machines" in rangekv("cert create-node certs n4")
     assert "operator/admin" in rangekv("cert create-client certs admin")
     assert "needs --role" in rangekv("cert create-client certs nobody", 1)

@@ -105,7 +105,7 @@ pub fn render(
         CtlCommand::DatabaseList => load_tables::tenants(&parse(json)?),
         CtlCommand::DatabaseSet { database, .. } => format!("database {database} is configured"),
         CtlCommand::UserSet { user, .. } => format!("the limits of {user} are set, for each node"),
-        CtlCommand::UserResetDefault => "the user default may do everything, and needs the password in the nodes' files if they have one".into(),
+        CtlCommand::UserResetDefault => "the user default may do everything. It needs the password in the nodes' files; if they have none, ANYBODY can use it".into(),
         CtlCommand::Promote => match parse::<PromotionProgress>(json)? {
             PromotionProgress { loss: Some(it), .. } => format!("the cluster is open, but {it}"),
             PromotionProgress { done: true, .. } => "the cluster is open".into(),

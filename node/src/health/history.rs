@@ -4,8 +4,9 @@
 //!
 //! Invariants:
 //! - copies-converge: nodes that go on merging each other's events end with the same history. Merging an event again changes nothing.
-//! - one-event-at-a-time: the events of one check and one store don't overlap, and only the last one may be ongoing. So two nodes that
+//! - one-event-at-a-time: the events of one check, store and observer don't overlap, and only the last one may be ongoing. So two leaders that
 //!   see one outage record one event.
+//! - cut-off-is-no-outage: what a node has seen without a leader is not [shown](HealthHistory::shown) if a leader has seen that node down.
 //! - history-is-bounded: there are at most [`EVENTS_MAX`] events, and [`SERIES_MAX`] of one check and store. A check that flaps has
 //!   its events joined, and displaces no event of a check that has fewer.
 //! - steady-means-unchanged: while the same checks fail, the [digest](HealthHistory::digest) stays the same, so nothing is written.
@@ -26,10 +27,13 @@ const RECENT_MS: u64 = 86_400_000;
 /// A time in which a check has failed, or a node was stopped. Times are ms since the Unix epoch.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HealthEvent {
-    /// The name of a check, or `node-restarted`, `node-crashed` or `cluster-stopped`.
+    /// The name of a check, or `node-restarted`, `node-crashed`, `node-paused` or `cluster-stopped`.
     pub check: String,
     /// The id of the store that it is about; `None` = it is about the cluster.
     pub store: Option<u64>,
+    /// The id of the store that has seen it without a leader; `None` = it is not in doubt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observer: Option<u64>,
     pub began_ms: u64,
     /// When it was last seen.
     pub until_ms: u64,
@@ -51,6 +55,7 @@ impl HealthEvent {
         HealthEvent {
             check: check.into(),
             store: None,
+            observer: None,
             began_ms: span_ms.0.min(span_ms.1),
             until_ms: span_ms.1,
             is_ongoing: false,
@@ -62,9 +67,14 @@ impl HealthEvent {
         }
     }
 
-    /// Whether both are about the same check and the same store.
+    /// Whether both are about the same check and the same store, and have the same observer.
     pub(super) fn is_like(&self, other: &HealthEvent) -> bool {
-        self.check == other.check && self.store == other.store
+        self.check == other.check && (self.store, self.observer) == (other.store, other.observer)
+    }
+
+    /// Whether `time_ms` lies in it, give or take the time that it takes to notice a change.
+    fn includes(&self, time_ms: u64) -> bool {
+        self.began_ms <= time_ms + PASSED_AFTER_MS && time_ms <= self.until_ms + PASSED_AFTER_MS
     }
 
     /// Grows to include `later`, which does not begin before it.
@@ -85,7 +95,7 @@ impl HealthEvent {
 /// A node's copy of the history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct HealthHistory {
-    /// By check, store and beginning.
+    /// By check, store, observer and beginning.
     pub events: Vec<HealthEvent>,
 }
 
@@ -133,7 +143,7 @@ impl HealthHistory {
             let end = (!it.is_ongoing).then_some(it.until_ms);
             (
                 &it.check,
-                it.store,
+                (it.store, it.observer),
                 it.began_ms,
                 end,
                 it.times,
@@ -145,7 +155,36 @@ impl HealthHistory {
         hasher.finalize()
     }
 
-    /// The worst urgent or critical event of the last day that is not `failing` any more. Of equal ones it is the latest, or else its cause.
+    /// The events for people: those of all observers are joined, except those of nodes that were cut off (cut-off-is-no-outage).
+    pub fn shown(&self) -> Vec<HealthEvent> {
+        let was_cut_off = |it: &HealthEvent| {
+            let mut downs = self.of(checks::STORE_DOWN.name, it.observer);
+            downs.any(|down| down.includes(it.began_ms))
+        };
+        let events = self.events.iter().filter(|it| !was_cut_off(it)).cloned();
+        let mut shown = HealthHistory::default();
+        shown.merge(events.map(|it| HealthEvent {
+            observer: None,
+            ..it
+        }));
+        shown.events
+    }
+
+    /// The events of a check and a store that are not in doubt; none without a store.
+    fn of<'a>(
+        &'a self,
+        check: &'a str,
+        store: Option<u64>,
+    ) -> impl Iterator<Item = &'a HealthEvent> {
+        let events = self
+            .events
+            .iter()
+            .filter(move |it| store.is_some() && it.store == store);
+        events.filter(move |it| it.check == check && it.observer.is_none())
+    }
+
+    /// The worst urgent or critical event of the last day that is not `failing` any more. Of equal ones it is the longest, or else its cause.
+    /// That a store was down for an orderly restart is no incident.
     pub fn last_incident(&self, now_ms: u64, failing: &[FailingCheck]) -> Option<HealthEvent> {
         let fails = |it: &HealthEvent| {
             it.is_ongoing
@@ -153,13 +192,17 @@ impl HealthHistory {
                     .iter()
                     .any(|check| check.name == it.check && check.store == it.store)
         };
-        let is_incident = |it: &&HealthEvent| {
-            it.severity >= Severity::Urgent && now_ms < it.until_ms + RECENT_MS && !fails(it)
+        let is_planned = |it: &HealthEvent| {
+            let mut restarts = self.of("node-restarted", it.store);
+            it.check == checks::STORE_DOWN.name && restarts.any(|stop| stop.includes(it.began_ms))
         };
-        let incidents = || self.events.iter().filter(is_incident);
-        let last = incidents().max_by_key(|it| (it.severity, it.until_ms))?;
+        let mut incidents = self.shown();
+        incidents.retain(|it| it.severity >= Severity::Urgent && now_ms < it.until_ms + RECENT_MS);
+        incidents.retain(|it| !fails(it) && !is_planned(it));
+        let worst = (incidents.iter()).max_by_key(|it| (it.severity, it.until_ms - it.began_ms))?;
         let is_related = |it: &&HealthEvent| {
-            it.severity == last.severity && it.until_ms + 2 * PASSED_AFTER_MS >= last.began_ms
+            let overlaps = it.includes(worst.began_ms) || worst.includes(it.began_ms);
+            it.severity == worst.severity && overlaps
         };
         // The table has causes before effects. Stops and crashes are not in it, and come first.
         let row = |it: &&HealthEvent| {
@@ -168,7 +211,7 @@ impl HealthHistory {
                 !it.until_ms,
             )
         };
-        incidents().filter(is_related).min_by_key(row).cloned()
+        incidents.iter().filter(is_related).min_by_key(row).cloned()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Records the [history](super::history) of health, keeps it in the file HEALTH, and exchanges it with the other nodes.
 //!
 //! The placement driver's leader records the status once a second. A node whose heartbeats get no answer records its own view, so an
-//! outage of range 1 is recorded by all that are left. Each node records its own restart.
+//! outage of range 1 is recorded by all that are left. Each node records its own restarts and pauses.
 //!
 //! Invariants:
 //! - saved-on-change: a node writes its file when its copy has changed, at its start and stop, and once a minute during an incident.
@@ -20,11 +20,10 @@ use crate::admin::ClusterAdmin;
 use crate::identity::{atomic_file, FORMAT};
 use crate::units::duration;
 use crate::Node;
-use futures::future::{join, join_all};
+use futures::future::{join4, join_all};
 use parking_lot::Mutex;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -35,6 +34,8 @@ const EVERY: Duration = Duration::from_secs(1);
 const STARTED_AFTER: Duration = Duration::from_secs(5);
 /// Without news, a node compares its copy with the leader's this often.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
+/// A timer that is so late means that the process has not run.
+const PAUSED_AFTER: Duration = Duration::from_secs(5);
 /// See saved-on-change.
 const SAVE_EVERY: Duration = Duration::from_secs(60);
 
@@ -46,6 +47,8 @@ pub struct HealthRecorder {
     downtime: OnceLock<Downtime>,
     /// Whether the node has stopped in order. Locked while the file is written, so that no older copy replaces a newer one.
     is_stopped: Mutex<bool>,
+    /// Whether the downtime is compared with the other nodes'. Until then, the next process takes it over.
+    is_compared: AtomicBool,
     /// The placement driver's leader runs a release that records nothing.
     is_leader_old: AtomicBool,
 }
@@ -66,6 +69,9 @@ struct SavedHistory {
     cluster: u64,
     written_ms: u64,
     is_stopped: bool,
+    /// The downtime before the writer, unless it was compared with the other nodes'.
+    #[serde(default)]
+    downtime: Option<Downtime>,
     events: Vec<HealthEvent>,
 }
 
@@ -100,7 +106,7 @@ impl HealthRecorder {
 /// The history, with the news of the other nodes that answer. Ongoing events come first, and then the latest.
 pub async fn events(node: &Node) -> Vec<HealthEvent> {
     synchronize(node).await;
-    let mut events = node.health.recorder.history.lock().events.clone();
+    let mut events = node.health.recorder.history.lock().shown();
     events.sort_by_key(|it| (!it.is_ongoing, !it.began_ms));
     events
 }
@@ -111,9 +117,42 @@ pub async fn run(node: Arc<Node>, last_write_ms: Option<u64>) {
     let find_stop = async {
         if is_restart {
             find_stop_of_cluster(&node).await;
+            node.health.recorder.is_compared.store(true, Relaxed);
+            save(&node, false).await;
         }
     };
-    join(join(observe(&node), find_stop), share(&node)).await;
+    join4(observe(&node), find_stop, find_pauses(&node), share(&node)).await;
+}
+
+/// Records when the process was frozen. If all were, nobody else has seen that.
+async fn find_pauses(node: &Node) {
+    loop {
+        let before = node.world.uptime();
+        node.world.sleep(EVERY).await;
+        let pause = node.world.since(before).saturating_sub(EVERY);
+        if pause >= PAUSED_AFTER {
+            let began_ms = node.time_ms().saturating_sub(pause.as_millis() as u64);
+            let what = "did not run: its process or machine was frozen or starved";
+            let event = own_event(node, "node-paused", Severity::Urgent, what, began_ms);
+            node.health.recorder.history.lock().merge([event]);
+        }
+    }
+}
+
+/// An event of this node that ends now. `what` follows its name.
+fn own_event(
+    node: &Node,
+    check: &str,
+    severity: Severity,
+    what: &str,
+    began_ms: u64,
+) -> HealthEvent {
+    let (name, span_ms) = (&node.identity.name, (began_ms, node.time_ms()));
+    HealthEvent {
+        store: Some(node.identity.store),
+        nodes: [name.clone()].into(),
+        ..HealthEvent::new(check, severity, &format!("{name} {what}"), span_ms)
+    }
 }
 
 /// Notes that this process stops in order.
@@ -159,23 +198,15 @@ async fn load(node: &Node, last_write_ms: Option<u64>) -> bool {
             until_ms,
         ),
     };
-    let restart = last_write_ms.map(|_| HealthEvent {
-        store: Some(node.identity.store),
-        nodes: [name.clone()].into(),
-        ..HealthEvent::new(
-            check,
-            severity,
-            &format!("{name} {what}"),
-            (began_ms, until_ms),
-        )
-    });
+    let restart = last_write_ms.map(|_| own_event(node, check, severity, &what, began_ms));
+    let earlier = saved.as_ref().and_then(|it| it.downtime.clone());
     let events = saved.into_iter().flat_map(|it| it.events).chain(restart);
     recorder.history.lock().merge(events);
     recorder.downtime.get_or_init(|| Downtime {
         node: name.clone(),
-        from_ms,
+        from_ms: earlier.as_ref().map_or(from_ms, |it| it.from_ms),
         until_ms,
-        is_orderly: is_stopped == Some(true),
+        is_orderly: earlier.map_or(is_stopped == Some(true), |it| it.is_orderly),
     });
     last_write_ms.is_some()
 }
@@ -184,13 +215,16 @@ async fn load(node: &Node, last_write_ms: Option<u64>) -> bool {
 async fn save(node: &Arc<Node>, is_last: bool) -> bool {
     let this = node.clone();
     let write = move || {
-        let mut is_stopped = this.health.recorder.is_stopped.lock();
+        let recorder = &this.health.recorder;
+        let mut is_stopped = recorder.is_stopped.lock();
         *is_stopped |= is_last;
+        let is_open = |it: &&Downtime| it.from_ms > 0 && !recorder.is_compared.load(Relaxed);
         let saved = SavedHistory {
             cluster: this.identity.cluster,
             written_ms: this.time_ms(),
             is_stopped: *is_stopped,
-            events: this.health.recorder.history.lock().events.clone(),
+            downtime: recorder.downtime.get().filter(is_open).cloned(),
+            events: recorder.history.lock().events.clone(),
         };
         // A disk that is full or hangs has checks of its own.
         atomic_file::write(&*this.membership.files, KIND, FORMAT, &saved)
@@ -238,8 +272,6 @@ struct StatusObserver {
     leader: Option<(u64, u64)>,
     /// The checks of the last sample.
     last: Vec<HealthEvent>,
-    /// The checks and stores that have failed in this node's own view, since it last had a leader.
-    seen: BTreeSet<(String, Option<u64>)>,
 }
 
 impl StatusObserver {
@@ -247,22 +279,19 @@ impl StatusObserver {
         let (now_ms, mono_ms) = (node.time_ms(), node.world.now_ms());
         if self.leader.map(|it| it.0) != status.placement_leader {
             self.leader = status.placement_leader.map(|it| (it, mono_ms));
-            self.seen.clear();
         }
         let sample = Vec::from_iter(status.checks.iter().map(|it| event_of(it, status, now_ms)));
         let mut failing = std::mem::replace(&mut self.last, sample);
         // Many checks fail for one sample while stores return or leaders change.
         failing.retain(|it| self.last.iter().any(|again| again.is_like(it)));
-        failing
-            .iter_mut()
-            .for_each(|it| it.until_ms = it.until_ms.max(now_ms));
-        let key = |it: &HealthEvent| (it.check.clone(), it.store);
-        self.seen
-            .extend(failing.iter().filter(|_| self.leader.is_none()).map(key));
+        let observer = self.leader.is_none().then_some(node.identity.store);
+        for it in &mut failing {
+            (it.observer, it.until_ms) = (observer, it.until_ms.max(now_ms));
+        }
         // ends-only-what-it-judges
         let judges = |it: &HealthEvent| match self.leader {
             Some((_, since_ms)) => mono_ms >= since_ms + PASSED_AFTER_MS,
-            None => self.seen.contains(&key(it)),
+            None => it.observer == observer,
         };
         node.health
             .recorder

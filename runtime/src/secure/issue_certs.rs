@@ -125,11 +125,15 @@ pub fn create_certificate(
         }
     }
     let (stem, copy) = (stem(principal), format!("{ISSUED}{}.crt", stem(principal)));
-    if out != dir || dir.has(&copy)? {
-        dir.write(&copy, &certificate)?;
-    }
     out.write(&format!("{stem}.key"), &key)?;
-    out.write(&format!("{stem}.crt"), &certificate)
+    out.write(&format!("{stem}.crt"), &certificate)?;
+    if out != dir || dir.has(&copy)? {
+        // An authority may lie on a medium that is read only.
+        if let Err(error) = dir.write(&copy, &certificate) {
+            tracing::warn!(%error, "the authority keeps no copy, so a renewal needs the hosts again");
+        }
+    }
+    Ok(())
 }
 
 /// The last certificate that was made under the name of `principal`, whose role only tells a node from a client.

@@ -133,3 +133,45 @@ fn the_last_incident_is_the_cause_of_the_worst_event_of_a_day() {
     assert_eq!(last(25).as_deref(), Some("store-down"));
     assert_eq!(last(26), None);
 }
+
+#[test]
+fn a_short_outage_and_a_planned_restart_do_not_hide_a_long_outage() {
+    let mut history = HealthHistory::default();
+    let restart = HealthEvent::new(
+        "node-restarted",
+        Severity::Warning,
+        "",
+        (5_001_000, 5_100_000),
+    );
+    history.merge([
+        ended("store-down", Some(1), 100, 160),
+        ended("store-down", Some(2), HOUR, HOUR + 9),
+        ended("store-down", Some(3), 5_000, 5_101),
+        HealthEvent {
+            store: Some(3),
+            ..restart
+        },
+    ]);
+    let incident = history.last_incident(2 * HOUR * 1_000, &[]).unwrap();
+    assert_eq!(incident.store, Some(1));
+}
+
+#[test]
+fn the_view_of_a_node_that_was_cut_off_is_not_shown() {
+    let seen_by = |store, from_s, to_s| HealthEvent {
+        observer: Some(store),
+        ..ended("no-majority", None, from_s, to_s)
+    };
+    let mut history = HealthHistory::default();
+    history.merge([
+        seen_by(3, 104, 500),
+        seen_by(1, 200, 230),
+        seen_by(2, 201, 232),
+    ]);
+    history.merge([ended("store-down", Some(3), 100, 501)]);
+    let expected = [
+        ended("no-majority", None, 200, 232),
+        ended("store-down", Some(3), 100, 501),
+    ];
+    assert_eq!(history.shown(), expected);
+}

@@ -42,6 +42,10 @@ pub fn record_a_night(seed: u64) -> Result<Time, String> {
 
     (0..3).for_each(|node| cluster.crash_node(node, true));
     cluster.pass(30 * SEC)?;
+    // One node is started twice before the others return.
+    cluster.restart(&[first])?;
+    cluster.pass(2 * SEC)?;
+    cluster.crash_node(first, true);
     cluster.restart(&[0, 1, 2])?;
     cluster.pass(30 * SEC)?;
     cluster.expect_events("no-majority", &[(18, 30)])?;

@@ -5,7 +5,7 @@ import { runbook, TONES } from "./work.js";
 
 const LISTED = 8;
 /** These are events of nodes, and no checks. */
-const WITHOUT_RUNBOOK = ["node-restarted", "node-crashed", "cluster-stopped"];
+const WITHOUT_RUNBOOK = ["node-restarted", "node-crashed", "node-paused", "cluster-stopped"];
 
 const at = (id) => document.getElementById(id);
 

@@ -28,8 +28,8 @@ function create() {
   const meter = (which) => make("div", { class: "meter", "data-meter": which }, make("i"), make("i"));
   const row = (label, which, title) => [make("dt", { title }, label), make("dd", { "data-metric": which })];
   return make("li", { class: "store" },
-    make("header", {}, make("h3"), make("span", { class: "zone" }), make("span", { class: "chip" })),
-    make("p", { class: "id" }),
+    make("header", {}, make("h3"), make("span", { class: "chip" })),
+    make("p", { class: "zone" }), make("p", { class: "id" }),
     make("dl", { class: "metrics" },
       row("ranges led", "leads"), row("replicas", "holds"), row("clients", "clients", "Open connections of Redis and DynamoDB clients"),
       row("reads/s", "reads"), row("writes/s", "writes"), make("dd", { class: "wide" }, meter("load")),

@@ -51,7 +51,7 @@ use tonic_health::ServingStatus;
 /// The name of a store that is a cluster of one, unless it is given another.
 pub(super) const SINGLE_NAME: &str = "n1";
 
-/// Testcontainers and other tools wait for this line of Redis's log.
+/// Testcontainers and other tools wait for this line of Redis's log. The kind of socket follows.
 pub(super) const READY_LINE: &str = "* Ready to accept connections";
 
 /// Leaders have this long to move away before the process stops.
@@ -374,7 +374,7 @@ fn announce(node: &RunningNode, access: &AccessControl, kv: Option<&str>) {
         lines.push(format!("  kv     {scheme}://{kv}/kv/"));
     }
     rangekv_runtime::log::flush();
-    lines.extend((!redis.is_empty()).then(|| READY_LINE.into()));
+    lines.extend((!redis.is_empty()).then(|| format!("{READY_LINE} tcp")));
     notify_ready("serving");
     // The output may lie on a full disk, which the node must start to empty.
     if let Err(error) = output::print(lines.join("\n")) {

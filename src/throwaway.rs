@@ -170,7 +170,9 @@ async fn run(
         broken = frontends.broken() => Err(broken),
     };
     process::end(node, worker).await?;
-    pidfile.map(fs::remove_file).transpose()?;
+    if let Some(Err(error)) = pidfile.map(fs::remove_file) {
+        tracing::warn!(%error, "'pidfile' can't be removed");
+    }
     outcome
 }
 
@@ -294,7 +296,12 @@ fn announce(options: &RedisServerOptions, addresses: &StoreAddresses) {
             .filter(|it| !it.1.is_empty() && !it.1.ends_with(":0"))
             .map(|(name, address)| format!("  {name} {address}")),
     );
-    lines.push(process::READY_LINE.into());
+    let kinds = [
+        ("tcp", options.redis_port != 0),
+        ("unix", !socket.is_empty()),
+    ];
+    let open = kinds.iter().filter(|it| it.1);
+    lines.extend(open.map(|it| format!("{} {}", process::READY_LINE, it.0)));
     if let Err(error) = output::print(lines.join("\n")) {
         tracing::warn!(error, "the addresses can't be printed");
     }

@@ -287,7 +287,7 @@ pub(super) fn hide_env_value(flag: Arg) -> Arg {
 }
 
 /// Accepts a size for the whole process.
-fn memory_bytes(typed: &str) -> Result<u64, String> {
+pub(crate) fn memory_bytes(typed: &str) -> Result<u64, String> {
     let bytes = settings::bytes(typed).filter(|bytes| *bytes >= 256 << 20);
     bytes.ok_or_else(|| "a size of at least 256MiB, such as 2GiB".into())
 }

@@ -191,7 +191,9 @@ fn assemble(
     spawn_all(node.membership_tasks(options.contacts.clone()), background);
     spawn_all(vec![Box::pin(witness::keep(node.clone()))], background);
     background.spawn(forever(stores.memory.clone().run()));
-    if !options.is_throwaway {
+    if options.is_throwaway {
+        background.spawn(forever(machine.disk.clone().watch_memory(mailbox.clone())));
+    } else {
         background.spawn(forever(machine.disk.clone().run(
             mailbox.clone(),
             node.engine.clone(),

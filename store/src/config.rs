@@ -60,6 +60,8 @@ pub struct Config {
     pub log_total_bytes_max: u64,
     /// Ticks between two flushes that only shorten logs, a multiple of 20. Small files make compactions dear.
     pub flush_ticks: u64,
+    /// The records lie in memory instead of on a disk, and the log need not keep an entry that is applied.
+    pub is_in_memory: bool,
     /// How far behind the leader a replica may be, to be promoted or to take over, entries.
     pub catch_up_entries_max: u64,
 }
@@ -95,6 +97,7 @@ impl Config {
             log_max_bytes: 32 << 20,
             log_total_bytes_max: 128 << 20,
             flush_ticks: 20,
+            is_in_memory: false,
             catch_up_entries_max: 1000,
         }
     }

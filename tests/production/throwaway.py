@@ -142,10 +142,28 @@ def a_daemon_reads_a_file_and_serves_a_unix_socket():
     assert "Ready to accept connections" in Path("daemon/the log").read_text()
 
 
+def a_full_node_can_be_emptied():
+    port = launcher.draw_ports(HOST, ["full"])["full"]
+    process = start("full", PROGRAM, "--bind", HOST, "--port", port, "--memory", "400MiB")
+    client = redis.Redis(HOST, port)
+    for _ in range(2):
+        try:
+            for n in range(4_000):
+                client.set(f"page:{n}", "x" * 100_000)
+        except redis.ResponseError as error:
+            assert "memory is almost full" in str(error), error
+        assert 500 < client.dbsize() < 4_000 and client.get("page:0") and client.delete("page:0") and client.flushall()
+        until("memory is given back", lambda: (lambda it: it.rss - it.shared < 80 << 20)(psutil.Process(process.pid).memory_info()))
+        until("there is room", lambda: client.set("small", 1))
+    process.terminate()
+    assert process.wait(TIME_BUDGET) == 0
+
+
 def check():
     the_guide_runs_pytest_redis()
     it_opens_what_is_asked_for_and_keeps_nothing()
     a_daemon_reads_a_file_and_serves_a_unix_socket()
+    a_full_node_can_be_emptied()
 
 
 run(check)

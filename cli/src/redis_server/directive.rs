@@ -76,6 +76,9 @@ pub(super) fn read(arguments: &[OsString]) -> Result<Vec<Directive>, String> {
     for option in options {
         add(option, 0, &mut all)?;
     }
+    // The lines of an ACL file are directives, too. Redis reads it last.
+    let acl_file = all.extract_if(.., |it| it.name == "aclfile").last();
+    acl_file.map_or(Ok(()), |it| include(&it, 0, &mut all))?;
     Ok(all)
 }
 
@@ -115,18 +118,28 @@ fn parse_line(line: &[u8], origin: &str) -> Result<Option<Directive>, String> {
     }))
 }
 
-/// Adds a directive, or those of the file that it names. The lines of an ACL file are directives, too.
+/// Where relative paths begin after `earlier`.
+fn working_dir(earlier: &[Directive]) -> Result<PathBuf, String> {
+    let last = earlier.iter().rfind(|it| it.name == "dir");
+    Ok(last.map_or(Ok(None), Directive::path)?.unwrap_or_default())
+}
+
+/// Adds a directive, or those of the file that it includes.
 fn add(directive: Directive, depth: usize, all: &mut Vec<Directive>) -> Result<(), String> {
-    if !matches!(&directive.name[..], "include" | "aclfile") {
-        all.push(directive);
-        return Ok(());
+    if directive.name == "include" {
+        return include(&directive, depth, all);
     }
-    let Directive { name, origin, .. } = &directive;
+    all.push(directive);
+    Ok(())
+}
+
+fn include(directive: &Directive, depth: usize, all: &mut Vec<Directive>) -> Result<(), String> {
+    let Directive { name, origin, .. } = directive;
     match directive
         .path()
         .map_err(|why| format!("{origin}: '{name}': {why}"))?
     {
-        Some(path) => read_file(&path, depth + 1, all),
+        Some(path) => read_file(&working_dir(all)?.join(path), depth + 1, all),
         None => Ok(()),
     }
 }

@@ -30,7 +30,8 @@ Examples:
   rangekv redis-server redis.conf --requirepass secret
   rangekv redis-server --port 0 --unixsocket /tmp/test.sock --dynamo-port 8000
 
-Besides Redis's directives, --dynamo-port PORT opens DynamoDB, and --http-port PORT the status page.";
+Besides Redis's directives, --dynamo-port PORT opens DynamoDB, and --http-port PORT the status page.
+--memory SIZE bounds the whole process, as with `rangekv start`.";
 
 /// Directives that tune Redis's own data structures, threads and process, or its files and replicas, of which there are none.
 const WITHOUT_EFFECT: &str = "\
@@ -38,6 +39,7 @@ const WITHOUT_EFFECT: &str = "\
     active-defrag-threshold-upper active-expire-effort activedefrag activerehashing always-show-logo \
     aof-load-truncated aof-rewrite-incremental-fsync aof-timestamp-enabled aof-use-rdb-preamble appenddirname appendfilename \
     appendfsync auto-aof-rewrite-min-size auto-aof-rewrite-percentage cluster-config-file cluster-node-timeout \
+    cluster-require-full-coverage list-max-ziplist-entries list-max-ziplist-value repl-ping-replica-period repl-ping-slave-period \
     crash-log-enabled crash-memcheck-enabled disable-thp dynamic-hz enable-debug-command enable-module-command \
     enable-protected-configs hll-sparse-max-bytes hz ignore-warnings io-threads io-threads-do-reads jemalloc-bg-thread \
     latency-tracking lazyfree-lazy-eviction lazyfree-lazy-expire lazyfree-lazy-server-del lazyfree-lazy-user-del \
@@ -46,41 +48,34 @@ const WITHOUT_EFFECT: &str = "\
     proc-title-template rdb-del-sync-files rdb-save-incremental-fsync rdbchecksum rdbcompression repl-backlog-size \
     repl-backlog-ttl repl-disable-tcp-nodelay repl-diskless-load repl-diskless-sync repl-diskless-sync-delay \
     repl-diskless-sync-max-replicas repl-timeout replica-lazy-flush replica-priority replica-read-only \
-    replica-serve-stale-data set-proc-title slave-lazy-flush slave-priority slave-read-only slave-serve-stale-data \
+    replica-serve-stale-data set-proc-title shutdown-timeout slave-lazy-flush slave-priority slave-read-only slave-serve-stale-data \
     stop-writes-on-bgsave-error stream-node-max-bytes stream-node-max-entries supervised syslog-facility syslog-ident \
     tcp-backlog tcp-keepalive";
 
 const KEEPS_NOTHING: &str =
     "this node keeps nothing on disk. `rangekv start` runs one that keeps every write";
 const IS_FIXED: &str = "this limit can't be changed";
+const STAYS_ALONE: &str = "a throwaway node can never join another server";
 
-/// Directives that are honoured only with certain values, and the reason for refusing others.
-const FIXED: [(&str, &[&str], &str); 7] = [
-    ("appendonly", &["no"], KEEPS_NOTHING),
-    ("save", &[""], KEEPS_NOTHING),
-    (
-        "syslog-enabled",
-        &["no"],
-        "the log goes to standard output, or to logfile",
-    ),
-    (
-        "tls-port",
-        &["0"],
-        "a throwaway node has no TLS. `rangekv start --secure` has it",
-    ),
-    ("proto-max-bulk-len", &["512mb"], IS_FIXED),
-    ("client-query-buffer-limit", &["1gb"], IS_FIXED),
-    (
-        "client-output-buffer-limit",
-        &[
-            "normal 0 0 0",
-            "pubsub 32mb 8mb 60",
-            "replica 256mb 64mb 60",
-            "slave 256mb 64mb 60",
-        ],
-        IS_FIXED,
-    ),
+/// Directives that are honoured only with certain values, which `|` separates, and the reason for refusing others.
+#[rustfmt::skip]
+const FIXED: [(&str, &str, &str); 11] = [
+    ("appendonly", "no", KEEPS_NOTHING),
+    // A shell or a YAML file may leave the quotes of `save ""` in place.
+    ("save", "|\"\"|''", KEEPS_NOTHING),
+    ("replicaof", "no one", STAYS_ALONE),
+    ("slaveof", "no one", STAYS_ALONE),
+    ("min-replicas-to-write", "0", STAYS_ALONE),
+    ("syslog-enabled", "no", "the log goes to standard output, or to logfile"),
+    ("tls-port", "0", "a throwaway node has no TLS. `rangekv start --secure` has it"),
+    ("maxmemory-clients", "0", IS_FIXED),
+    ("proto-max-bulk-len", "512mb|536870912", IS_FIXED),
+    ("client-query-buffer-limit", "1gb|1073741824", IS_FIXED),
+    (OF_EACH_CLASS, "normal 0 0 0|pubsub 32mb 8mb 60|replica 256mb 64mb 60|slave 256mb 64mb 60", IS_FIXED),
 ];
+
+/// The only one of [`FIXED`] whose later lines don't override earlier ones.
+const OF_EACH_CLASS: &str = "client-output-buffer-limit";
 
 /// The command line of `redis-server`.
 #[derive(Args, Debug)]
@@ -159,7 +154,7 @@ impl RedisServerArgs {
         // Users begin with the channels that a setting gives them.
         directives.sort_by_key(|it| it.name == "user");
         // `--save ""` on the command line lifts the `save` of a file.
-        for name in ["save", "appendonly"] {
+        for (name, ..) in FIXED.into_iter().filter(|it| it.0 != OF_EACH_CLASS) {
             let last = directives.extract_if(.., |it| it.name == name).last();
             directives.extend(last);
         }
@@ -199,6 +194,7 @@ impl RedisServerOptions {
             "port" => self.redis_port = port()?,
             "dynamo-port" => self.dynamo_port = port()?,
             "http-port" => self.http_port = port()?,
+            "memory" => self.node.memory_bytes = Some(crate::start::memory_bytes(&text)?),
             "bind" => self.bind = parse_bind(&text)?,
             "protected-mode" => self.is_protected = is_on()?,
             "unixsocket" => self.node.redis_socket = directive.path()?,
@@ -222,9 +218,6 @@ impl RedisServerOptions {
                     "{text} can't be loaded. JSON and search are built in"
                 ))
             }
-            "replicaof" | "slaveof" => {
-                return Err("a throwaway node can never join another server".into())
-            }
             _ => return self.apply_by_table(directive),
         }
         Ok(())
@@ -244,7 +237,7 @@ impl RedisServerOptions {
                 .map_err(|why| format!("'{text}': {why}"))?;
             values.store(&mut self.metadata);
         } else if let Some((_, accepted, why)) = FIXED.iter().find(|it| it.0 == name) {
-            if !accepted.iter().any(|it| it.eq_ignore_ascii_case(&text)) {
+            if !accepted.split('|').any(|it| it.eq_ignore_ascii_case(&text)) {
                 return Err(format!("'{text}' is refused: {why}"));
             }
         } else if WITHOUT_EFFECT

@@ -36,6 +36,16 @@ fn the_command_line_overrides_the_file() {
 }
 
 #[test]
+fn a_later_directive_lifts_a_refusal() {
+    let text = "tls-port 6380\nreplicaof a 1\nsave 60 1\naclfile none.acl";
+    planned(
+        "FILE|--tls-port|0|--replicaof|no|one|--save|\"\"|--aclfile|",
+        text,
+    )
+    .unwrap();
+}
+
+#[test]
 fn other_machines_are_served_only_with_a_password_or_on_request() {
     let (own, all) = (["127.0.0.1", "::1"], ["0.0.0.0", "::"]);
     for (line, expected) in [
@@ -57,7 +67,7 @@ fn refusals_name_the_directive_and_its_place() {
     for (line, text, expected) in [
         ("FILE", "\nappendonly yes", "DIR/redis.conf, line 2: 'appendonly': 'yes' is refused: this node keeps nothing"),
         ("--save 60 1", "", "the command line: 'save': '60 1' is refused"),
-        ("--replicaof|a|1", "", "'replicaof': a throwaway node can never join"),
+        ("--replicaof|a|1", "", "'replicaof': 'a 1' is refused: a throwaway node can never join"),
         ("--rename-command|KEYS||--prot|1", "", "'rename-command': RangeKV does not support this directive\n       the command line: 'prot'"),
         ("--port|65536", "", "'port': '65536' is no port"),
         ("--port|0", "", "no Redis client could connect"),
@@ -67,9 +77,9 @@ fn refusals_name_the_directive_and_its_place() {
         ("--unixsocketperm|800", "", "'800' are no permissions"),
         ("--bind|192.0.2.1", "", "other machines reach 192.0.2.1"),
         ("--loadmodule|/lib/redisbloom.so", "", "redisbloom.so can't be loaded"),
-        ("--aclfile|FILE", "user a on +nothing", "line 1: 'user': the rule '+nothing'"),
+        ("--aclfile|redis.conf|--dir|DIR", "user a on +nothing", "line 1: 'user': the rule '+nothing'"),
         ("--dir|DIR|--dbfilename|redis.conf", "", "Redis would load DIR/redis.conf"),
-        ("FILE", "include FILE", "includes itself"),
+        ("FILE", "dir DIR\ninclude redis.conf", "includes itself"),
         ("FILE", "requirepass \"a", "line 1: a quote is not closed"),
         ("FILE|7000", "", "'7000' follows the file"),
         ("DIR/none.conf", "", "DIR/none.conf: No such file"),

@@ -48,12 +48,28 @@ impl DiskSpaceMonitor {
         Ok(Arc::new(watch))
     }
 
-    /// For a throwaway node, whose memory stands in for a disk. It must not be [run](Self::run).
+    /// For a throwaway node, whose memory stands in for a disk. It is run by [`watch_memory`](Self::watch_memory).
     pub fn without_disk() -> Arc<Self> {
         Arc::new(DiskSpaceMonitor {
             free_bytes: AtomicU64::new(crate::procfs::usable_memory().unwrap_or(1 << 30)),
             ..DiskSpaceMonitor::default()
         })
+    }
+
+    /// Counts the disk as full long before memory is [short](crate::memory), when even deletions would be refused.
+    pub async fn watch_memory(self: Arc<Self>, mailbox: Arc<Mailbox>) {
+        let half = self.free_bytes() / 2;
+        loop {
+            crate::memory::give_back();
+            let used = crate::procfs::memory().map_or(0, |it| it.own_bytes);
+            let full = used > half;
+            if self.full.swap(full, Ordering::Relaxed) != full {
+                mailbox.push(Event::DiskFull(full));
+            }
+            // The process grows by less than a byte in a nanosecond.
+            let wait = Duration::from_nanos(half.saturating_sub(used));
+            tokio::time::sleep(wait.clamp(POLL_INTERVAL / 50, POLL_INTERVAL)).await;
+        }
     }
 
     /// Bytes that this process may still write.

@@ -149,6 +149,13 @@ fn recover(
         engine: engine.clone(),
         clock: Arc::new(clock::mono_ns),
     };
+    let config = Config {
+        log_total_bytes_max: memory.log,
+        flush_ticks: 100,
+        is_in_memory: search_directory.is_none(),
+        pending_writes_bytes_max: usize::try_from(memory.pending_writes)?,
+        ..Config::new(StoreId(me.store), rand::random())
+    };
     let search = SearchService::new(journals, search_directory, usize::try_from(memory.search)?);
     let eviction = EvictionState::new(memory.cache / 6);
     let placement = Arc::new(NotifyingPlacementModel(placement_writes.clone()));
@@ -161,12 +168,6 @@ fn recover(
         (EvaluatorId::SEARCH, Arc::new(search.model(closed.clone()))),
     ]);
     shared.raise_cluster_version(membership.versions().cluster);
-    let config = Config {
-        log_total_bytes_max: memory.log,
-        flush_ticks: 100,
-        pending_writes_bytes_max: usize::try_from(memory.pending_writes)?,
-        ..Config::new(StoreId(me.store), rand::random())
-    };
     let boot_id = config.boot_id;
     let least = config.election_ticks;
     let draw: ElectionTimeoutSource = Box::new(move |_| rand::random_range(least..2 * least));
@@ -207,9 +208,13 @@ fn with_write_buffer(
     let (bounds, seed) = (MemtableLimits::default(), rand::random());
     let buffer = Arc::new(BufferedEngine::new(engine, bounds, seed, on_full));
     let moved = Arc::downgrade(&buffer);
-    let run = move || {
-        for buffer in memtables.iter().map_while(|()| moved.upgrade()) {
-            buffer.settle();
+    let run = move || loop {
+        let called = memtables.recv_timeout(std::time::Duration::from_secs(1));
+        match (called, moved.upgrade()) {
+            (Ok(()), Some(buffer)) => _ = buffer.settle(),
+            // What this thread has put into an engine in memory, others may have deleted.
+            (Err(mpsc::RecvTimeoutError::Timeout), _) => crate::memory::give_back(),
+            _ => return,
         }
     };
     crate::spawn_thread("mover", run)?;

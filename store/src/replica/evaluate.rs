@@ -303,7 +303,8 @@ impl Replica {
         may_grow: impl FnOnce() -> bool,
     ) -> Option<(Refusal, RequestError)> {
         if self.is_short_of_disk_space(ctx.full_stores) && may_grow() {
-            let why = "the disk is almost full: only reads and deletions are accepted";
+            let what = ["the disk", "memory"][usize::from(ctx.config.is_in_memory)];
+            let why = format!("{what} is almost full: only reads and deletions are accepted");
             let error = RequestError::busy(why, 1000);
             return Some((Refusal::DiskFull, error));
         }

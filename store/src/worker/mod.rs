@@ -779,8 +779,10 @@ impl Worker {
         if self.ticks.is_multiple_of(PROGRESS_TICKS) {
             self.publish_progress();
         }
-        if self.ticks.is_multiple_of(20) {
+        if self.ticks.is_multiple_of(20) || self.config.is_in_memory {
             self.truncate_log(now);
+        }
+        if self.ticks.is_multiple_of(20) {
             self.ask_whether_members(now);
         }
         true

@@ -84,6 +84,9 @@ pub async fn obtain(
     options: &NodeOptions,
 ) -> anyhow::Result<()> {
     let mode = &options.first_start;
+    if *mode != FirstStartMode::Single {
+        rangekv_runtime::service_manager::notify_ready("waiting for its cluster");
+    }
     if !matches!(mode, FirstStartMode::Wait | FirstStartMode::Join(_)) {
         let address = membership.addresses.grpc.clone();
         if !is_loopback(&address) {

@@ -82,10 +82,9 @@ pub async fn run(
     mut options: NodeOptions,
     mut stop: watch::Receiver<ShutdownMode>,
 ) -> anyhow::Result<()> {
-    let mut hurry = stop.clone();
+    let (mut hurry, started) = (stop.clone(), Instant::now());
     let shutdown = asked(&mut stop, |stop| stop != ShutdownMode::No);
     tokio::pin!(shutdown);
-    let started = Instant::now();
     security::use_secrets(&mut options);
     let running = Arc::default();
     let last_write_ms = rangekv_runtime::files::last_write_ms(&options.data_dir);
@@ -96,11 +95,7 @@ pub async fn run(
         access = watch.access.clone();
         background.spawn(watch.run());
     }
-    let process = Arc::new(RealWorld {
-        started,
-        runtime: tokio::runtime::Handle::current(),
-        dialer: Dialer::new(access.tls.clone()),
-    });
+    let process = world(started, Dialer::new(access.tls.clone()));
     super::audit::keep(&options)?;
     let password = super::password::required(&options)?;
     let backup = options.backup.as_ref().map(BackupTarget::new).transpose()?;
@@ -136,9 +131,6 @@ pub async fn run(
     let mut frontends = Frontends::over_http(dynamo, kv, &here, &site);
 
     if membership.identity().is_none() {
-        if options.first_start != FirstStartMode::Single {
-            notify_ready("waiting for its cluster");
-        }
         tokio::select! {
             () = &mut shutdown => return Ok(()),
             obtained = lone_founder::obtain(&process, membership, &options) => obtained?,
@@ -157,31 +149,22 @@ pub async fn run(
         Ok(prepared) => prepared,
         Err(error) => return replacement::handle(error, store, redis, shutdown).await,
     };
-    let node = prepared.running.clone();
-    if here.running.set(node.clone()).is_err() {
-        unreachable!("a store starts once");
-    }
+    let node = here.running.get_or_init(|| prepared.running.clone());
     node.stores.transport.connect_all();
     let places = std::mem::take(&mut prepared.places);
-    rangekv_runtime::quarantine::start(&node).context("the thread for crashes")?;
+    rangekv_runtime::quarantine::start(node).context("the thread for crashes")?;
     let worker = prepared.start_worker().await?;
     let health_reports = background.spawn(report_health(health.clone(), node.clone()));
     secrets::offer_password(&node.node, &hashes).await;
     if let Some(listener) = ports.redis.take() {
         let parameters = super::ports::redis_parameters(&options, listener.local_addr()?.port());
-        frontends.open_redis(
-            listener,
-            (&node, &site),
-            places,
-            &options,
-            parameters,
-            password,
-        )?;
+        let served = (node, &*site);
+        frontends.open_redis(listener, served, places, &options, parameters, password)?;
     }
     background.spawn(forever(secrets::run(node.node.clone(), hashes, reader)));
     background.spawn(forever(recorder::run(node.node.clone(), last_write_ms)));
-    start_background_work((&node, &site), backup, ports.quotas, &mut background);
-    announce(&node, &here.access, ports.kv_address.as_deref());
+    start_background_work((node, &site), backup, ports.quotas, &mut background);
+    announce(node, &here.access, ports.kv_address.as_deref());
 
     let outcome = tokio::select! {
         () = &mut shutdown => Ok(()),
@@ -194,13 +177,22 @@ pub async fn run(
         health_reports.abort();
         port::report(&health, ServingStatus::NotServing).await;
         tokio::select! {
-            closed = frontends.close(drain(&node)) => closed?,
+            closed = frontends.close(drain(node)) => closed?,
             () = asked(&mut hurry, |stop| stop == ShutdownMode::AtOnce) => {}
         }
         recorder::note_stop(&node.node).await;
     }
-    end(&node, worker).await?;
+    end(node, worker).await?;
     outcome
+}
+
+/// The world of a process that has `started` then. Must be called on the runtime.
+pub(super) fn world(started: Instant, dialer: Dialer) -> Arc<RealWorld> {
+    Arc::new(RealWorld {
+        started,
+        runtime: tokio::runtime::Handle::current(),
+        dialer,
+    })
 }
 
 /// The name of a new store without `--name`.

@@ -29,7 +29,6 @@ use rangekv_runtime::running_node::LocalStoreHandle;
 use rangekv_runtime::service_manager::{daemonize, replace_stream, ForkSide};
 use rangekv_runtime::store_setup::prepare;
 use rangekv_runtime::with_causes;
-use rangekv_runtime::world::RealWorld;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -105,11 +104,7 @@ async fn run(
         addresses,
         quotas,
     } = ThrowawayPorts::open(options)?;
-    let process = Arc::new(RealWorld {
-        started,
-        runtime: tokio::runtime::Handle::current(),
-        dialer: Dialer::new(None),
-    });
+    let process = process::world(started, Dialer::new(None));
     let files = Arc::new(MemoryFiles::default());
     let data = DataDir::read(files.clone(), ClusterVersion::CURRENT, process.random())?;
     let book = Arc::new(AddressBook::open(files)?.count_start(None)?.name_ids());

@@ -40,8 +40,7 @@ pub async fn carry_out(
         Ctl::NodeReport { store } if store == node.identity.store => encode(Ok(report.await)),
         Ctl::NodeReport { store } => {
             let report = cluster.ask_store::<NodeDiagnostics>(StoreId(store), command);
-            let refused = |failure: AdminError| AdminError::Refused(failure.to_string());
-            encode(report.await.map_err(refused))
+            encode((report.await).map_err(|it| AdminError::Refused(it.to_string())))
         }
         Ctl::NodeKeys { largest } => encode(Ok(hot_keys::of_node(node, largest).await)),
         Ctl::Clients => encode(Ok(clients::of_cluster(node, may_read_keys).await)),

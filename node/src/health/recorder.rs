@@ -396,9 +396,10 @@ async fn find_stop_of_cluster(node: &Node) {
 fn common_stop(all: &[Downtime]) -> Option<HealthEvent> {
     let last = all.iter().max_by_key(|it| it.from_ms)?;
     let until_ms = all.iter().map(|it| it.until_ms).min()?;
-    let facts = match last.is_orderly {
-        true => "all nodes were stopped",
-        false => "all nodes were down, at the earliest since the last write of any of them",
+    let facts = if last.is_orderly {
+        "all nodes were stopped"
+    } else {
+        "all nodes were down, at the earliest since the last write of any of them"
     };
     (last.from_ms < until_ms).then(|| HealthEvent {
         is_upper_bound: !last.is_orderly,

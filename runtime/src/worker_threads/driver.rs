@@ -56,7 +56,7 @@ pub fn run(driver: WorkerDriver, ports: &Mutex<PolledSockets>) -> Worker {
     const IS_THERE: &str = "only this thread takes the driver";
     let node = driver.rounds.node.clone();
     let shared = Arc::new(Mutex::new(Some(driver)));
-    if node.is_throwaway && std::env::var_os("NO_INLINE").is_none() {
+    if node.is_throwaway {
         let shared = shared.clone();
         node.mailbox.let_senders_run(Box::new(move || {
             let driver = shared.try_lock();

@@ -135,7 +135,7 @@ pub async fn run(
             () = &mut shutdown => return Ok(()),
             obtained = lone_founder::obtain(&process, membership, &options) => obtained?,
             // Returns when the membership is taken.
-            () = wait(ports.redis.as_mut(), membership) => {}
+            () = wait(ports.redis.as_mut(), membership, &options) => {}
             ended = background.join_next() => return Err(failed(ended)),
         }
     }
@@ -255,8 +255,9 @@ pub(super) async fn asked(
 }
 
 /// Waits until the store is a member, with answers for those who come too early.
-async fn wait(redis: Option<&mut Acceptor>, membership: &Arc<Membership>) {
-    match redis {
+async fn wait(redis: Option<&mut Acceptor>, membership: &Arc<Membership>, options: &NodeOptions) {
+    // A cluster of one is there in a moment. Its first client waits for that, since it might not retry an error.
+    match redis.filter(|_| options.first_start != FirstStartMode::Single) {
         Some(listener) => joining_port::serve(listener, membership).await,
         None => drop(membership.taken().await),
     }

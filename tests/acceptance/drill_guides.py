@@ -161,7 +161,8 @@ class Drill(Base):
         self.desk.insist("redis-cli -h 10.0.0.16 GET health", *block("docs/guides/nodes.md", "store drain"))
 
     def test_G14_an_upgrade_under_systemd(self):
-        _, can_stop, restart, wait = block("docs/guides/upgrade.md", "systemctl restart")
+        steps, wait = block("docs/guides/upgrade.md", "systemctl restart")
+        _, can_stop, restart = steps.split(" && ")
         n1 = self.stores["n1"]
         n1.type(can_stop)
         # Without endpoints, ctl asks the store of its machine.

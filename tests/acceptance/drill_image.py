@@ -104,7 +104,7 @@ class Drill(Base):
             raise Skip("systemd is not installed; the unit's flags and variables are understood")
         copy = self.lab.directory / "rangekv.service"
         copy.write_text(unit.read_text().replace("/usr/local/bin/rangekv", "/bin/true"))
-        out = run("systemd-analyze", "verify", copy, check=False)
+        out = run("systemd-analyze", "verify", "--man=no", copy, check=False)
         assert "rangekv.service" not in out, out
 
     @apart

@@ -127,7 +127,7 @@ def tokens():
 
 def access_keys():
     old = [node.dynamo(attempts=10) for node in nodes]
-    type_(block("docs/guides/secrets/rotate-secrets.md", "/dev/urandom"))
+    type_(block("docs/guides/secrets/rotate-secrets.md", "[new]"))
     distribute("dynamo-credentials")
     restart(n1)
     expect("access-keys-differ: n1's file of access keys differs from that of n2, n3")

@@ -235,7 +235,8 @@ def check_no_way_around_redis():
     node.start("")
     node.wait(tls=False)
     client = node.redis(tls=False)
-    for rules, is_open in ("on", True), (">word", False), ("nopass", True), ("-set", False), ("+@all", True):
+    # The password stays with the cluster.
+    for rules, is_open in ("on", False), ("nopass", True), (">word", False), ("nopass", True), ("-set", False), ("+@all", True):
         client.execute_command("ACL", "SETUSER", "default", rules)
         assert anybody.may("key-value", "GET /kv/get") == is_open, rules
 

@@ -61,7 +61,7 @@ def check():
 
     for connection in sum(others.values(), held):
         connection.close()
-    until("the check passes", lambda: "too-many-clients" not in status(first))
+    until("the check passes", lambda: "too-many-clients" not in status(first).partition("last incident")[0])
     until("DynamoDB is served", lambda: first.dynamo(tls=False, key=False).list_tables())
     assert "Too many open files" not in first.log()
 

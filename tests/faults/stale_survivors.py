@@ -62,13 +62,17 @@ def away_during_a_split_and_a_move():
 
 
 def the_only_survivor_has_just_been_removed():
-    cluster = begin("b")
-    n1, n2, n3, n4 = cluster.nodes
-    cluster.redis().mset(KEYS)
-    move(cluster, n3, n4)
-    for node in n3, n1, n2, n4:
-        node.kill()
-    recover(cluster, [n3])
+    # The kill must come before the store deletes its replica. Afterwards nobody holds the keys, and the plan says so.
+    for name in "bcdefghijk":
+        cluster = begin(name)
+        n1, n2, n3, n4 = cluster.nodes
+        cluster.redis().mset(KEYS)
+        move(cluster, n3, n4)
+        for node in n3, n1, n2, n4:
+            node.kill()
+        if "replica removed" not in n3.log():
+            return recover(cluster, [n3])
+    raise AssertionError("the kill was always too late")
 
 
 def check():

@@ -126,7 +126,7 @@ def check(rounds, points):
     source.wait_for_point()
     print(f"{clients.done} requests, {len(clients.failed)} failed")
     for node in source.nodes:
-        node.process.kill()
+        node.kill()
     print(source.ask("backup verify --deep --scratch . --from archive"))
     destination = Cluster("b", 3)
     for _ in range(points):

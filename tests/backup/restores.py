@@ -81,8 +81,7 @@ def half_loaded_points_are_named(cluster):
 
 def one_store_down(cluster):
     down = cluster.nodes[2]
-    down.process.kill()
-    down.process.wait()
+    down.kill()
     keys = cluster.ask("restore --from single --database 0 --as 6")["keys"]
     cluster.ask("restore --from single --table orders --as orders-two")
     cluster.start(down)
@@ -214,8 +213,7 @@ def standby(cluster):
     refused("Loading", other.redis().set, "a", "b")
     refused("ServiceUnavailable", other.dynamo(attempts=1).list_tables)
     # The job keeps nothing in memory only.
-    other.nodes[0].process.kill()
-    other.nodes[0].process.wait()
+    other.nodes[0].kill()
     other.start(other.nodes[0])
     until("the standby runs", lambda: other.ask("ctl status")["placement_leader"])
     refused("Loading", other.redis().get, "a")
@@ -224,7 +222,7 @@ def standby(cluster):
     expected = dump(cluster.redis())
     # The site is lost with its archive.
     for node in cluster.nodes:
-        node.process.kill()
+        node.kill()
     [window] = other.ask("backup list --from archive")["windows"][-1:]
     until("the standby has loaded all", lambda: other.ask("ctl status")["restores"][0]["point_ms"] == window["last_ms"])
     assert json.loads(other.nodes[0].http("status", "GET /metrics")[1])["rangekv_standby_lag_seconds"]["samples"]

@@ -130,7 +130,7 @@ def lru(cluster):
     client.config_set("notify-keyspace-events", "")
 
     # A lower limit takes effect without writes, also when a store has gone.
-    cluster.nodes[2].process.kill()
+    cluster.nodes[2].kill()
     client.config_set("maxmemory", LIMIT // 4)
     until("the data shrinks", lambda: client.dbsize() < LIMIT // 4 // len(VALUE) and used(client) <= LIMIT // 4)
     cluster.start(cluster.nodes[2])

@@ -122,7 +122,7 @@ def names(cluster):
     log = "".join(node.log() for node in cluster.nodes)
     assert re.search(r"becoming leader .*node=n\d", log) and re.search(r"link to store is up store=n\d", log), log
 
-    cluster.nodes[2].process.kill()
+    cluster.nodes[2].kill()
     assert "without the clients of n3: no answer" in text(cluster, "ctl slowlog")
 
 

@@ -48,7 +48,7 @@ def zones(cluster):
     client = cluster.redis(3)
     client.mset({n: n for n in range(100)})
     for node in cluster.nodes[:3]:
-        node.process.kill()
+        node.kill()
     until("two stores of five serve", lambda: client.incr("counter") and client.exists(*range(100)) == 100)
     until("and change settings", lambda: cluster.ask("ctl config set leader-zone default"))
     for node in cluster.nodes[:3]:
@@ -120,7 +120,7 @@ def timeline(cluster):
     victim = next(node for node in cluster.nodes[1:] if any(f"n{it['leader']}" == node.name for it in cluster.ask("ctl range list")))
     victim.process.send_signal(signal.SIGSTOP)
     until("the others serve", lambda: cluster.redis().exists(*range(100)) == 100)
-    victim.process.kill()
+    victim.kill()
     until("the timeout is reset", lambda: cluster.ask("ctl config set election-timeout default"))
 
     cluster.redis().config_set("requirepass", "a secret password")

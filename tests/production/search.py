@@ -75,7 +75,7 @@ def under_changes(cluster):
         clients.wait()
         until("a merge", lambda: cluster.ask(f"ctl range merge {halves['left']['id']}"))
         clients.wait()
-        cluster.nodes[3].process.kill()
+        cluster.nodes[3].kill()
         clients.wait()
         cluster.start(cluster.nodes[3])
         until("it leads again", lambda: cluster.ask(f"ctl range transfer-leader {halves['left']['id']} n4"))
@@ -114,7 +114,7 @@ def skipped(cluster):
         right = until("a split", lambda: cluster.ask("ctl range split --slot 11000"))["right"]["id"]
         until("a new leader", lambda: cluster.ask(f"ctl range transfer-leader {right} n5"))
         check()
-        cluster.nodes[4].process.kill()
+        cluster.nodes[4].kill()
         check()
         cluster.start(cluster.nodes[4])
         until("it leads again", lambda: cluster.ask(f"ctl range transfer-leader {right} n5"))

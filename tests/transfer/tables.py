@@ -205,7 +205,7 @@ def jobs(cluster):
     client = cluster.dynamo(cluster.nodes.index(nodes[store]) - 1)
     add_index(client, "kept")
     kept = job(cluster, "backfill")
-    nodes[store].process.kill()
+    nodes[store].kill()
     wait_for_table(client, "rows")
     assert "there is no job" in cancel(cluster, kept, 1)
     abandoned = job(cluster, "import")["progress"]

@@ -62,7 +62,7 @@ def follow(cluster, version, n):
         time.sleep(0.2)
         importer.process.send_signal(signal.SIGCONT)
         if n == 1:
-            cluster.nodes[1].process.kill()
+            cluster.nodes[1].kill()
             clients.wait(100)
             cluster.start(cluster.nodes[1])
         clients.wait(20)

@@ -138,7 +138,7 @@ checks! {
         "start the stores that are down, or add some with `rangekv start --join`. Stop no other store";
     REPLICA_WRONG = "replica-wrong", Urgent,
         "a replica differs from the others or has a damaged file, and is not replaced yet",
-        "wrong answers, if it leads",
+        "wrong answers from that replica",
         "give it what it waits for. `rangekv ctl range check RANGE` checks again";
     SECURE_FILE_UNUSABLE = "secure-file-unusable", Urgent,
         "a certificate, a key, a token or `revoked` in a node's directory of `--secure` has been unreadable or faulty for three seconds",
@@ -243,7 +243,7 @@ checks! {
     GC_BEHIND = "sweep-behind", Warning,
         "a debt of a store has been at four times its bound for ten minutes, or the store has been counting its keys anew for an hour",
         "writes may be delayed, and expired or deleted data takes disk space",
-        "wait, if the store was just upgraded or added. Otherwise mend the other checks, read its log, or use a faster disk";
+        "wait, if the store was just added or has crashed. Otherwise mend the other checks, read its log, or use a faster disk";
     CLOCK = "clock", Warning,
         "a store's clock is more than half a second off the majority's",
         "nothing: keys expire by the majority's clocks",

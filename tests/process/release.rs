@@ -76,7 +76,7 @@ fn run_upgrade_script(script: &str, arguments: &[&str]) {
         .args(arguments)
         .current_dir(scratch.root());
     let mut process = Process::spawn(script, &mut command, &scratch.root().join("output"));
-    let status = process.wait(TIME_BUDGET * 7);
+    let status = process.wait(TIME_BUDGET * 12);
     println!("{}", process.output());
     assert!(
         status.is_some_and(|status| status.success()),

@@ -33,9 +33,9 @@ for variable in [name for name in os.environ if name.lower().endswith("_proxy") 
     del os.environ[variable]
 
 
-def rangekv(words, status=0, **environment):
+def rangekv(words, status=0, binary=BINARY, **environment):
     """Runs the binary, checks its exit status, and returns what it has printed."""
-    done = subprocess.run([BINARY, *words.split()], capture_output=True, text=True, env=environment, timeout=2 * TIME_BUDGET)
+    done = subprocess.run([binary, *words.split()], capture_output=True, text=True, env=environment, timeout=2 * TIME_BUDGET)
     assert done.returncode == status, f"{words}: {done.returncode} {done.stdout} {done.stderr}"
     return done.stderr if status else done.stdout
 

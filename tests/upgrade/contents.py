@@ -17,10 +17,10 @@ from redis.retry import Retry
 sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
 
 from clusters import TIME_BUDGET, RetryingClient, index, refused, until, wait_for_table  # noqa: E402
-from lab import access_key  # noqa: E402
+from lab import CA, access_key, secret  # noqa: E402
 
-# `read` leaves this database out, and all tables and users whose names begin so.
-SCRATCH_DB, SCRATCH = 9, "scratch"
+# `read` leaves these databases out, and all tables and users whose names begin so.
+SCRATCH_DB, CACHE_DB, SCRATCH = 9, 10, "scratch"
 # These get each type.
 FILLED = 0, 1, 15
 # The year 2100.
@@ -28,15 +28,22 @@ FAR_MS = 4_102_444_800_000
 STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
 
 
+def is_secured():
+    """The cluster of a fixture has no TLS, and so no authority."""
+    return Path(CA).exists()
+
+
 def commands(node, db=0, kind=RetryingClient, **login):
     """A function that sends a Redis command to a node, and returns the reply as it came."""
+    if is_secured():
+        login = {"ssl": True, "ssl_ca_certs": CA, "password": secret("redis-password")} | login
     client = kind(node.host, node.ports["Redis"], db, protocol=2, socket_timeout=TIME_BUDGET, retry=Retry(NoBackoff(), 0), **login)
     client.response_callbacks.clear()
     return client.execute_command
 
 
 def tables(node):
-    return node.dynamo(tls=False, attempts=8)
+    return node.dynamo(tls=is_secured(), attempts=8)
 
 
 def cluster_version(node):
@@ -190,7 +197,7 @@ FILLS = {13: fill_13, 14: fill_14}
 def read(node):
     """All that clients can see, as a map from names to JSON."""
     call, client, found = commands(node), tables(node), {}
-    for db in set(range(16)) - {SCRATCH_DB}:
+    for db in set(range(16)) - {SCRATCH_DB, CACHE_DB}:
         in_db = commands(node, db)
         found |= {f"database {db}, key {key!r}": read_key(in_db, key) for key in in_db("KEYS", "*")}
     found["functions"] = call("FUNCTION", "LIST", "WITHCODE"), call("FCALL", "length", 1, "plain")
@@ -269,7 +276,7 @@ def text_of(value):
 
 def changes(node, arn):
     """The records of a table's stream: for each item's key, its changes in order."""
-    client = boto3.client("dynamodbstreams", "local", endpoint_url=f"http://{node.address('DynamoDB')}",
+    client = boto3.client("dynamodbstreams", "local", endpoint_url=f"{'https' if is_secured() else 'http'}://{node.address('DynamoDB')}", verify=CA,
                           config=botocore.config.Config(retries={"total_max_attempts": 8}), **access_key())
     records = []
     for shard in client.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]:
@@ -286,6 +293,11 @@ def changes(node, arn):
 def compare(found, expected):
     wrong = [name for name in sorted(found.keys() | expected.keys()) if found.get(name) != expected.get(name)]
     assert not wrong, "\n".join(f"{name}: {found.get(name)!s:.600} instead of {expected.get(name)!s:.600}" for name in wrong)
+
+
+def compare_restored(found, expected):
+    """A restore brings back neither settings nor the records of streams."""
+    compare(*({name: value for name, value in it.items() if not name.startswith(("settings", "stream of"))} for it in (found, expected)))
 
 
 def change_redis(call):

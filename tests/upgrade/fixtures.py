@@ -87,11 +87,7 @@ def check_archive(archive, fixture):
         refusal = rangekv(f"restore --at {fixture['old_point']} --from {archive} --endpoints {node.address()}", 1, **clock)
         assert "is of cluster version 12" in refusal, refusal
     rangekv(f"restore --users --from {archive} --endpoints {node.address()}", **clock)
-
-    def restored(values):
-        return {name: value for name, value in values.items() if not name.startswith(("settings", "stream of"))}
-
-    contents.compare(restored(contents.read(node)), restored(fixture["contents"]))
+    contents.compare_restored(contents.read(node), fixture["contents"])
     node.stop()
     shutil.rmtree(node.name)
 

@@ -3,15 +3,15 @@
 Four stores are replaced one after the other under a checked load, and one of them goes back once. While the cluster has both
 programs, each of them leads all ranges in turn, and serves the clients of the other. Then all stores run today's program, all go back to the
 release, and all are upgraded again. At the end the upgrade is finalized.
+
+All that time the cluster has TLS, a continuous backup, and a cache that evicts. Restore points of each phase are restored and compared.
 """
 
 import itertools
 import json
 import random
 import shlex
-import sys
 import time
-import urllib.request
 import uuid
 from pathlib import Path
 
@@ -19,56 +19,16 @@ import botocore.exceptions
 import redis
 
 import contents
-from clusters import BINARY, TIME_BUDGET, Clients, Cluster, Node, index, items, put, run, until, wait_for_table
+from cache import LIMIT_BYTES, Cache
+from clusters import BINARY, TIME_BUDGET, Clients, index, items, put, run, until, wait_for_table
 from contents import SCRATCH, SCRATCH_DB
+from secured import NAMES, RELEASE, SecuredCluster, SecuredNode, Upgraded, create_secrets
 
-RELEASE = sys.argv[2]
 ACCOUNTS, BALANCE = 6, 100
 # A stopping node hands its ranges over. But a busy machine causes elections of its own.
 RETRYABLE_REDIS = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ClusterDownError, redis.exceptions.TryAgainError)
 RETRYABLE_DYNAMO = ("InternalServerError", "ServiceUnavailableException", "ThrottlingException", "TransactionInProgressException")
 NUMBERS = itertools.count()
-
-
-class Upgraded(Cluster):
-    """A cluster that begins with the release."""
-
-    def start(self, node, flags=""):
-        if not node.process and node in self._founders:
-            node.binary = RELEASE
-        super().start(node, flags)
-
-    def replace(self, node, binary):
-        node.ctl(f"store can-stop {node.name} --wait={TIME_BUDGET}s")
-        node.stop()
-        self.restart(node, binary)
-
-    def restart(self, node, binary):
-        node.binary = binary
-        self.start(node)
-        until(f"{node.name} is ready", lambda: node.http("status", "GET /ready")[0] == 200)
-        print(f"{node.name} runs {'the release' if binary == RELEASE else 'this program'}")
-
-    def ranges(self):
-        return until("the ranges are listed", lambda: self.ask("ctl range list"))
-
-    def order(self, words):
-        """Every command of `ctl` may be repeated."""
-        until(words, lambda: self.ask(f"ctl {words}") or True)
-
-    def lead_all(self, node):
-        """Makes one store the leader of all ranges. If it lacks a replica, it gets a snapshot from the previous leader."""
-        names = {store["id"]: store["name"] for store in until("the stores are listed", lambda: self.ask("ctl store list"))}
-        for it in self.ranges():
-            holders = [names[replica["store"]] for replica in it["replicas"]]
-            if node.name not in holders:
-                follower = next(name for name in holders if name != names.get(it["leader"]))
-                if it["id"] == 1:
-                    self.order(f"placement members add {node.name} --wait={TIME_BUDGET}s")
-                    self.order(f"placement members remove {follower} --wait={TIME_BUDGET}s")
-                else:
-                    self.order(f"range move {it['id']} {follower} {node.name} --wait={TIME_BUDGET}s")
-            self.order(f"range transfer-leader {it['id']} {node.name}")
 
 
 class Load:
@@ -77,7 +37,7 @@ class Load:
     def __init__(self, nodes):
         self.random = random.Random(1)
         self.redis = [contents.commands(node, SCRATCH_DB, redis.Redis).__self__ for node in nodes]
-        self.dynamo = [node.dynamo(tls=False) for node in nodes]
+        self.dynamo = [node.dynamo() for node in nodes]
         self.accounts = [f"account:{n}" for n in range(ACCOUNTS)]
         self.counted, self.counts_sent = 0, 0
         self.pushes_sent, self.pushed, self.popped, self.pops_lost = 0, set(), [], 0
@@ -160,6 +120,42 @@ class Load:
             assert [old for _, old, _ in changes] == [None] + [new for _, _, new in changes[:-1]], changes
 
 
+class Point:
+    """A restore point that is made now, and the data that it must have."""
+
+    def __init__(self, name, cluster, load, cache, expected):
+        self.name, self.expected, self.cache, self.cached = name, expected, cache, dict(cache.latest)
+        counted, node = load.counted, cluster.nodes[1]
+        until("a restore point is stored", node.redis().save)
+        self.time_ms = cluster.ask("backup list --from archive", node.binary)["windows"][-1]["last_ms"]
+        self.counts = range(counted, load.counts_sent + 1)
+
+    def check(self, binary):
+        """Restores the point with one program, into a new cluster of that program."""
+        node = SecuredNode(f"restored{next(NUMBERS)}", binary)
+        restored = SecuredCluster([node]).ask(f"restore --users --from archive --at @{self.time_ms / 1000:.3f}", binary)
+        assert restored["point_ms"] == self.time_ms, (restored, self.time_ms)
+        contents.compare_restored(contents.read(node), self.expected)
+        call, client = contents.commands(node, SCRATCH_DB), contents.tables(node)
+        assert int(call("GET", "counter")) in self.counts, (call("GET", "counter"), self.counts)
+        assert sum(map(int, call("MGET", *call("KEYS", "account:*")))) == ACCOUNTS * BALANCE
+        balances = items(client, SCRATCH)
+        assert balances == items(client, SCRATCH, IndexName="by-a") and sum(balances.values()) == ACCOUNTS * BALANCE, balances
+        self.cache.check_restored(node, self.cached)
+        node.stop()
+        print(f"{NAMES[binary]} has restored the point {self.name}")
+
+
+def check_archive(cluster, points, binary):
+    """The archive has one timeline since the release began it. One program verifies it, and restores the points."""
+    verified = cluster.ask("backup verify --deep --scratch . --from archive", binary)
+    assert verified["deep"]["checksums"] and not verified["faults"] and not verified["missing_between"], verified
+    assert {window["history"] for window in verified["windows"]} == {1}, verified
+    print(f"{NAMES[binary]} has verified {verified['objects']} objects")
+    for point in points:
+        point.check(binary)
+
+
 def is_retryable(error):
     if isinstance(error, botocore.exceptions.ClientError):
         return error.response["Error"]["Code"] in RETRYABLE_DYNAMO or "TransactionConflict" in str(error)
@@ -238,16 +234,16 @@ def check_between(one, other):
     until("the index is filled", lambda: items(there, name, IndexName="by-a") == {1: 2})
     there.delete_table(TableName=name)
     for path in "/cluster", "/metrics", "/partitions/stats":
-        until(path, lambda: one.http("status", f"GET {path}")[0] == 200)
+        until(path, lambda: one.get(path))
 
 
-def check_mixed(cluster, clients, expected, replies, new, old):
+def check_mixed(cluster, clients, cache, expected, replies, new, old):
     """Both programs serve, whichever of them leads."""
     for leader in new, old:
-        cluster.lead_all(leader)
+        cluster.lead(leader)
         slot = 1000 + next(NUMBERS)
         cluster.order(f"range split --slot {slot}")
-        clients.wait()
+        cache.check(clients, leader)
         for one, other in (new, old), (old, new):
             contents.compare(contents.read(one), expected)
             contents.compare(old_replies(one), replies)
@@ -256,6 +252,10 @@ def check_mixed(cluster, clients, expected, replies, new, old):
         left = next(it for it, right in itertools.pairwise(ranges) if right["id"] == max(it["id"] for it in ranges))
         cluster.order(f"range merge {left['id']}")
         print(f"{leader.name} has led all ranges")
+    # The two programs must agree on each one's share of the evictions.
+    cluster.lead(new, only=cache.second_range)
+    cache.check(clients, new)
+    cluster.check_health()
 
 
 def check_finalize_is_refused(asked, node):
@@ -263,22 +263,23 @@ def check_finalize_is_refused(asked, node):
     assert f"{node.name} (" in asked.ctl("upgrade finalize", 1)
 
 
-def check_rollback(cluster, clients, before, expected):
+def check_rollback(cluster, clients, cache, keep_point, before, expected):
     """All nodes run today's program. They all go back to the release, and are upgraded again. Returns the data as it is then."""
-    n1, n2, joined = *cluster.nodes[:2], Node("n5")
+    n1, n2, joined = *cluster.nodes[:2], SecuredNode("n5", BINARY)
     is_gated = before < max(contents.FILLS)
     cluster.join(joined)
-    until("the new node is ready", lambda: joined.http("status", "GET /ready")[0] == 200)
-    cluster.lead_all(joined)
+    joined.wait()
+    cluster.lead(joined)
     contents.compare(contents.read(joined), expected)
     contents.fill_redis(contents.commands(n1, 4))
     check_between(n1, joined)
     expected = contents.read(n1)
-    cluster.lead_all(n1)
-    clients.wait(20)
+    cluster.lead(n1)
+    cache.check(clients, n1)
     if is_gated:
         contents.check_unfinalized(n2, before)
-    until("no check is urgent", lambda: cluster.ask("ctl status")["health"] not in ("urgent", "critical"))
+    cluster.check_health()
+    upgraded = keep_point("before the rollback", expected)
 
     # The release replays the log of today's program.
     joined.ctl(f"store can-stop --wait={TIME_BUDGET}s")
@@ -289,14 +290,17 @@ def check_rollback(cluster, clients, before, expected):
     for node in cluster.nodes[:-1]:
         cluster.replace(node, RELEASE)
     for leader in joined, n1:
-        cluster.lead_all(leader)
+        cluster.lead(leader)
         contents.compare(contents.read(leader), expected)
     check_between(n1, joined)
     contents.change_redis(contents.commands(n2, 4))
     assert contents.commands(n2, 4)("DEL", "expires") == 1
     contents.fill_redis(contents.commands(n2, 6))
     expected = contents.read(n2)
-    clients.wait()
+    cache.check(clients, n1)
+    cluster.check_health()
+    # An administrator who has gone back has only the release.
+    check_archive(cluster, [upgraded, keep_point("after the rollback", expected)], RELEASE)
 
     for node in cluster.nodes:
         cluster.replace(node, BINARY)
@@ -307,63 +311,76 @@ def check_rollback(cluster, clients, before, expected):
 
 
 def check():
-    cluster = Upgraded("n", 4)
+    create_secrets()
+    cluster = Upgraded()
     n1, n2, n3, n4 = cluster.nodes
     # The test places leaders and replicas itself.
     for switch in "leader-balance", "replica-balance", "hot-leader-spread", "slow-store-relief", "range-split", "range-merge":
         cluster.order(f"config set {switch} off")
     for setting in "replication-factor", "placement-replicas":
         cluster.order(f"config set {setting} 3")
+    # The load signs with the access key of the nodes' files, and `contents` with one that the cluster stores.
+    load, cache, points = Load(cluster.nodes), Cache(cluster), []
     contents.fill(n1)
     before, newest = contents.cluster_version(n1), max(contents.FILLS)
     expected, replies = contents.read_filled(n2), old_replies(n2)
-    load = Load(cluster.nodes)
 
-    with Clients(*load.functions) as clients:
-        clients.wait()
+    def keep_point(name, expected):
+        points.append(Point(name, cluster, load, cache, expected))
+        return points[-1]
+
+    with Clients(*load.functions, cache.use) as clients:
+        cluster.lead(n4)
+        cache.check(clients, n4)
+        keep_point("before the upgrade", expected)
         cluster.replace(n1, BINARY)
-        check_mixed(cluster, clients, expected, replies, n1, n4)
+        check_mixed(cluster, clients, cache, expected, replies, n1, n4)
+        keep_point("that the release has made of both programs", expected)
         for node in n2, n3:
             cluster.replace(node, BINARY)
             clients.wait()
-        cluster.lead_all(n2)
+        cluster.lead(n2)
         clients.wait()
         if newest > before:
             check_finalize_is_refused(n1, n4)
 
         # The release reads what today's program has written, as a follower and as the leader.
         cluster.replace(n2, RELEASE)
-        check_mixed(cluster, clients, expected, replies, n3, n2)
+        check_mixed(cluster, clients, cache, expected, replies, n3, n2)
+        keep_point("that this program has made of both programs", expected)
         if newest > before:
             # Now the release leads the placement driver.
             check_finalize_is_refused(n1, n2)
         for node in n2, n4:
             cluster.replace(node, BINARY)
-        expected = check_rollback(cluster, clients, before, expected)
+        expected = check_rollback(cluster, clients, cache, keep_point, before, expected)
         contents.finalize(n4)
         for node in cluster.nodes:
             until("the cluster version rises", lambda: version_at(node) == newest)
-        clients.wait(20)
+        cluster.lead(n4)
+        cache.check(clients, n4)
     strange = [repr(error) for error in clients.failed if not is_retryable(error)]
     assert not strange, strange
     load.check_end(n4)
     print(f"cluster version {before}, then {newest}; {sum(clients.done)} checked operations, {len(clients.failed)} retryable errors")
+    print(f"the cache has had {cache.written} writes, {cache.hits} hits, and at most {cache.peak_bytes / LIMIT_BYTES:.0%} of its limit")
 
     for node in cluster.nodes:
         contents.compare(contents.read(node), expected)
     contents.fill(n4, after=before)
     contents.change(n1)
-    archive = Path("archive").resolve()
-    cluster.ask(f"backup create --to {archive}")
-    cluster.ask(f"backup verify --deep --from {archive}")
+    keep_point("at the end", contents.read(n1))
+    # After a new full backup, `verify --deep` replays one point from both this one and the previous one.
+    cluster.ask("backup create")
+    cluster.check_health()
+    check_archive(cluster, points, BINARY)
     if newest > before:
         check_release_is_refused(cluster, n3)
 
 
 def version_at(node):
     """The cluster version as one node knows it."""
-    with urllib.request.urlopen(f"http://{node.address('status')}/metrics", timeout=TIME_BUDGET) as answer:
-        return json.load(answer)["rangekv_cluster_version"]["samples"][0]["value"]
+    return json.loads(node.get("/metrics"))["rangekv_cluster_version"]["samples"][0]["value"]
 
 
 def check_release_is_refused(cluster, node):

@@ -33,6 +33,9 @@ pub const OFF_MS: u64 = 500;
 /// Readings that are kept of each clock. The latest time counts, since messages arrive late, never early.
 const READINGS: usize = 3;
 
+/// Readings that differ by no more than this are equally late, ms. It is below the time between two keepalives.
+const JITTER_MS: i64 = 20;
+
 /// A clock that is further than this from the last known time has jumped, ms. It exceeds [`OFF_MS`], so that two clocks
 /// can overrule one that has slowly dragged the time away from them.
 const JUMP_MS: u64 = 2 * OFF_MS;
@@ -98,9 +101,13 @@ impl ClusterClock {
         let reading = ahead(now, clock_ms);
         let heard = match self.others.get(&store) {
             _ if clock_ms == 0 => PeerClock::NoClock,
-            Some(PeerClock::Clock([_, kept @ ..])) if !restarted => {
-                let mut readings = [reading; READINGS];
-                readings[..kept.len()].copy_from_slice(kept);
+            Some(&PeerClock::Clock(mut readings)) if !restarted => {
+                // Messages that have piled up, as during a pause of this process, are each less late than the one before.
+                // They share one place, so that they don't displace the punctual readings.
+                if reading.saturating_sub(JITTER_MS) <= readings[READINGS - 1] {
+                    readings.rotate_left(1);
+                }
+                readings[READINGS - 1] = reading;
                 PeerClock::Clock(readings)
             }
             _ => PeerClock::Clock([reading; READINGS]),
@@ -462,6 +469,18 @@ mod tests {
         assert_eq!(store.wrong_after(10_000_000), 0);
         store.own = 0;
         assert_eq!(store.wrong_after(10), 0);
+    }
+
+    #[test]
+    fn messages_that_piled_up_during_a_pause_do_not_set_the_clock_back() {
+        let mut store = Store::new(0, 0).shares_with([2, 3]);
+        for store_id in [2, 3] {
+            for late in [0, 7_000, 6_750, 6_500, 6_250, 6_000] {
+                store.hears(store_id, 0, late);
+            }
+        }
+        assert_eq!(store.wrong_after(10), 0);
+        assert!(!store.clocks.is_off());
     }
 
     #[test]

@@ -15,8 +15,10 @@
 use std::fmt;
 
 /// The features that need a later version than [`ClusterVersion::OLDEST`], each with that version.
-const FEATURES: &[(ClusterVersion, &str)] =
-    &[(ClusterVersion::FOLLOWER_READS, "reads at followers")];
+const FEATURES: &[(ClusterVersion, &str)] = &[
+    (ClusterVersion::FOLLOWER_READS, "reads at followers"),
+    (ClusterVersion::IMPORT_RIGHTS, "rights to import exports"),
+];
 
 /// The version of the record and message formats. A program supports the versions from
 /// [`OLDEST`](Self::OLDEST) to [`CURRENT`](Self::CURRENT). In messages and files, 0 means that no version is known.
@@ -34,6 +36,9 @@ impl ClusterVersion {
 
     /// Followers ask their leaders for [read indexes](crate::read_index).
     pub const FOLLOWER_READS: ClusterVersion = ClusterVersion(14);
+
+    /// The record of an import names the tables whose exports it may read. Release 0.2.0 can't update such a record.
+    pub const IMPORT_RIGHTS: ClusterVersion = ClusterVersion(14);
 
     /// The oldest version whose restore points this program reads. It need not rise with [`OLDEST`](Self::OLDEST).
     pub const OLDEST_RESTORED: ClusterVersion = ClusterVersion(13);

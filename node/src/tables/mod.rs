@@ -16,7 +16,7 @@ use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::settings::ENCRYPTED_VOLUMES;
-use rangekv_proto::EvaluatorId;
+use rangekv_proto::{ClusterVersion, EvaluatorId};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::{RangeCommand, RangeSelector};
 use rangekv_router::retry::RouterError;
@@ -217,6 +217,10 @@ impl Backend for DynamoBackend {
 
     async fn pause(&self) {
         self.node.world.sleep(PAUSE).await;
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.node.shared.cluster_version()
     }
 
     fn now_ms(&self) -> u64 {

@@ -7,7 +7,7 @@ use rangekv_model_dynamo::keys;
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::EvaluatorId;
+use rangekv_proto::{ClusterVersion, EvaluatorId};
 use rangekv_router::client::{ClusterClient, RangeIterator};
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
@@ -157,6 +157,9 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Waits between two steps of [table maintenance](super::table_maintenance), so that clients have their turn.
     fn pause(&self) -> impl Future<Output = ()> + Send;
+
+    /// The version that all nodes understand, as far as this node knows.
+    fn cluster_version(&self) -> ClusterVersion;
 
     /// Milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;

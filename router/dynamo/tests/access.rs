@@ -1,6 +1,7 @@
 //! Permissions of access keys.
 
 use super::cluster::{create, Cluster};
+use rangekv_proto::ClusterVersion;
 use rangekv_router_dynamo::access::{Grant, RequestPermissions};
 use rangekv_router_dynamo::OPERATIONS;
 use serde_json::{json, Value as Json};
@@ -146,5 +147,21 @@ fn a_mistyped_grant_is_refused() {
         "read:tab/index/",
     ] {
         assert!(text.parse::<Grant>().is_err(), "{text}");
+    }
+}
+
+/// Release 0.2.0 compares a record with its own encoding of it, so it can never change one that has an unknown field.
+#[test]
+fn an_import_records_its_rights_only_after_the_upgrade_is_finalized() {
+    for (version, expected) in [(13, &[][..]), (14, &["new"])] {
+        let c = Cluster::with_table();
+        *c.version.lock() = Some(ClusterVersion(version));
+        allow(&c, "all:new");
+        let request = json!({
+            "S3BucketSource": { "S3Bucket": "bucket" }, "InputFormat": "DYNAMODB_JSON",
+            "TableCreationParameters": create("new", "pk", None),
+        });
+        c.ok("ImportTable", request);
+        assert_eq!(c.transfers.lock()[0].readable_tables, expected);
     }
 }

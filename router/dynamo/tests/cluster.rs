@@ -57,6 +57,8 @@ pub struct Cluster {
     pub points: Mutex<Option<StoredPoints>>,
     pub backups: Mutex<BTreeMap<String, TableBackup>>,
     pub transfers: Mutex<Vec<TableTransfer>>,
+    /// The cluster's version, if it is not the newest.
+    pub version: Mutex<Option<ClusterVersion>>,
     /// What happens while the frontend is paused after its next change of the catalog.
     pub after_change: Mutex<Option<fn(&Cluster)>>,
 }
@@ -419,6 +421,10 @@ impl Backend for Cluster {
 
     fn table_size(&self, _: &TableRecord, _: u32) -> (u64, u64) {
         (0, 0)
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.version.lock().unwrap_or(ClusterVersion::CURRENT)
     }
 
     fn now_ms(&self) -> u64 {

@@ -14,6 +14,7 @@ use crate::CallerContext;
 use rangekv_model_dynamo::restore_record::awaiting_import;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
+use rangekv_proto::ClusterVersion;
 use serde_json::{json, Value as Json};
 
 /// Most records of imports and exports. They are in range 1, and the oldest ended one of the table with the most makes room.
@@ -407,8 +408,10 @@ pub(crate) async fn import<B: Backend>(
     wanted.sse_enabled = encryption::read(backend, &creation).await? == Some(true);
     let mut import = IMPORT.prepare(backend, caller, &request, &bucket).await?;
     if import.table_id == 0 {
-        let access = caller.access.iter();
-        import.readable_tables = access.flat_map(|it| it.importable_tables()).collect();
+        if backend.cluster_version() >= ClusterVersion::IMPORT_RIGHTS {
+            let access = caller.access.iter();
+            import.readable_tables = access.flat_map(|it| it.importable_tables()).collect();
+        }
         let mut record = awaiting_import(&wanted, &import.id);
         record.restore.iter_mut().for_each(|it| it.is_job = true);
         let table = add_to_catalog(backend, record, Exception::ResourceInUse).await?;

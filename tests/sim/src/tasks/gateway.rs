@@ -21,7 +21,7 @@ use rangekv_node::tables::DynamoBackend;
 use rangekv_proto::backup::{load, Scope};
 use rangekv_proto::internal::placement_command::{AllocateIds, Kind};
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::StoreId;
+use rangekv_proto::{ClusterVersion, StoreId};
 use rangekv_proto::{EvaluatorId, RangeId, RequestError, Response};
 use rangekv_router::cache::Routes;
 use rangekv_router::client::ClusterClient;
@@ -349,6 +349,10 @@ impl Backend for TaskGateway {
 
     async fn pause(&self) {
         self.rest(10 * MS).await;
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion::CURRENT
     }
 
     fn now_ms(&self) -> u64 {

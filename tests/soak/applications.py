@@ -29,15 +29,19 @@ def expect(what, found, expected):
 class Workload:
     """`share` is its part of all operations. A share of None means that it runs as often as it finds work."""
 
-    protocol = Redis
+    protocol, database = Redis, 0
 
     def __init__(self, cluster, seed):
         self.name = type(self).__name__.lower()
         self.random = random.Random(f"{seed} {self.name}")
-        self.client = self.protocol(cluster, random.Random(f"{seed} {self.name} stores"))
+        self.client = self.protocol(cluster, random.Random(f"{seed} {self.name} stores"), self.database)
 
     def create(self):
         """Prepares the cluster, before any fault."""
+
+    def check_restored(self):
+        """As `check`, but in a cluster that was restored from the backup."""
+        self.check()
 
     def expect_applied(self, what, is_applied):
         """A versioned write may find its own version only if an earlier attempt may have written it."""
@@ -150,7 +154,7 @@ class Cache(Workload):
 
     def create(self):
         # Only the cache's keys have a TTL, so the other workloads lose nothing.
-        self.client.ask("CONFIG", "SET", "maxmemory", MAXMEMORY_BYTES, "maxmemory-policy", "volatile-lru")
+        self.client.cluster.ctl("database", "set", self.database, f"maxmemory={MAXMEMORY_BYTES}", "policy=volatile-lru")
 
     def step(self):
         key = f"cache:{int(self.KEYS * self.random.random() ** 3)}"
@@ -202,12 +206,11 @@ class Table(Workload):
         def key(name):
             return [{"AttributeName": name, "KeyType": "HASH"}]
 
-        self.client.ask("CreateTable", self.TABLE | {
-            "KeySchema": key("id"), "BillingMode": "PAY_PER_REQUEST",
+        self.client.create_table(self.TABLE | {
+            "KeySchema": key("id"),
             "AttributeDefinitions": [{"AttributeName": name, "AttributeType": "N"} for name in ("id", "grp")],
             "GlobalSecondaryIndexes": [{"IndexName": "by-group", "KeySchema": key("grp"), "Projection": {"ProjectionType": "ALL"}}],
         })
-        until("the table is active", lambda: self.client.ask("DescribeTable", self.TABLE)["Table"]["TableStatus"] == "ACTIVE")
 
     def step(self):
         self.version += 1

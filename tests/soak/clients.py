@@ -21,19 +21,19 @@ class Ambiguous(Exception):
     """A request may have taken effect, or may still do so."""
 
 
-def until(what, is_so):
-    deadline = time.monotonic() + TIME_BUDGET
+def until(what, is_so, seconds=TIME_BUDGET):
+    deadline = time.monotonic() + seconds
     while not is_so():
         if time.monotonic() > deadline:
-            raise Failure(f"not within {TIME_BUDGET} s: {what}")
+            raise Failure(f"not within {seconds} s: {what}")
         time.sleep(0.25)
 
 
 class Client:
     """One connection at a time, for one thread. An error that no fault explains is raised as a `Failure`."""
 
-    def __init__(self, cluster, random):
-        self.cluster, self.random = cluster, random
+    def __init__(self, cluster, random, database=0):
+        self.cluster, self.random, self.database = cluster, random, database
         self.connection, self.requests, self.errors = None, 0, collections.Counter()
         # Whether the last call of `ask` has made an attempt that may have taken effect, before the one that was answered.
         self.was_ambiguous = False
@@ -81,8 +81,17 @@ class Redis(Client):
     # By the start of the error. OOM means that eviction is behind. SAVE is unavailable while the backup gets no restore point.
     OUTCOMES = {"TRYAGAIN": Refused, "CLUSTERDOWN": Refused, "UNKNOWN": Ambiguous, "OOM": Refused, "ERR unavailable: no restore point": Refused}
 
+    def address(self, store):
+        return store.redis
+
     def connect(self, store):
-        return resp.Connection(store.redis)
+        try:
+            return resp.Connection(f"{store.redis}/{self.database}")
+        except resp.Error as error:
+            raise ConnectionRefusedError(f"SELECT: {error}") from error
+
+    def is_caused_by_faults(self, _, text):
+        return text.startswith(tuple(self.OUTCOMES))
 
     def disconnect(self):
         self.connection.socket.close()
@@ -107,6 +116,14 @@ class Dynamo(Client):
     """It speaks DynamoDB's JSON itself, since an SDK would take more processor time than the stores."""
 
     REFUSALS = {"ThrottlingException", "ProvisionedThroughputExceededException", "TransactionConflictException"}
+    SERVER_ERRORS = {"InternalServerError", "ServiceUnavailableException"}
+    STREAM_OPERATIONS = {"DescribeStream", "GetShardIterator", "GetRecords"}
+
+    def address(self, store):
+        return store.dynamo
+
+    def is_caused_by_faults(self, kind, _):
+        return kind in self.REFUSALS | self.SERVER_ERRORS
 
     def connect(self, store):
         connection = http.client.HTTPConnection(store.dynamo, timeout=resp.TIMEOUT)
@@ -118,7 +135,8 @@ class Dynamo(Client):
 
     def exchange(self, operation, parameters):
         """The answer. None if the request's condition has failed."""
-        headers = {"X-Amz-Target": f"DynamoDB_20120810.{operation}", "Content-Type": "application/x-amz-json-1.0"}
+        service = "DynamoDBStreams" if operation in self.STREAM_OPERATIONS else "DynamoDB"
+        headers = {"X-Amz-Target": f"{service}_20120810.{operation}", "Content-Type": "application/x-amz-json-1.0"}
         self.connection.request("POST", "/", json.dumps(parameters).encode(), headers)
         response = self.connection.getresponse()
         answer = json.loads(response.read())
@@ -127,9 +145,18 @@ class Dynamo(Client):
         kind = answer["__type"].rpartition("#")[2]
         if kind == "ConditionalCheckFailedException":
             return None
-        if response.status < 500 and kind not in self.REFUSALS:
+        if not self.is_caused_by_faults(kind, answer):
             raise Failure(f"{operation}: {answer}")
         raise self.counted(Refused if kind in self.REFUSALS else Ambiguous, kind, answer)
+
+    def create_table(self, parameters):
+        """Returns the table's description, once it is active."""
+        def describe():
+            return self.ask("DescribeTable", {"TableName": parameters["TableName"]})["Table"]
+
+        self.ask("CreateTable", parameters | {"BillingMode": "PAY_PER_REQUEST"})
+        until("the table is active", lambda: describe()["TableStatus"] == "ACTIVE")
+        return describe()
 
     def items(self, operation, parameters):
         """All pages of a Scan or a Query."""

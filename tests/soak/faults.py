@@ -1,18 +1,26 @@
 """The soak's faults. Each is a function of the cluster and a random generator. It returns what it has done, after it has ended."""
+import os
 import signal
 import time
 
-from clients import TIME_BUDGET
+from clients import TIME_BUDGET, until
 from lab import Failure
 
 # The first stores are never restarted, so that a leak has time to show in them.
 STEADY_STORES = 2
 RANGES_MIN, RANGES_MAX = 3, 6
+# So many databases have a load.
+DATABASES = 6
+# The files that a start reads. tests/faults/damaged_files.py damages every kind of file in every way, but without a load.
+READ_AT_START = ["log/*.log", "state/db/MANIFEST-*", "state/db/CURRENT", "state/db/*.sst", "STORES"]
+BLOCK_BYTES = 4096
+# The systemd unit restarts a store after any exit status but this one.
+STATUS_WITHOUT_RESTART = 65
 
 
 def draw(random):
     """An endless sequence of faults. Each kind comes once before any comes again."""
-    kinds = [kill, restart, pause, cut_links, transfer_leaders, split, merge, rebuild_replicas]
+    kinds = [kill, restart, pause, cut_links, transfer_leaders, split, merge, rebuild_replicas, damage_at_rest, damage_in_use]
     while True:
         yield from random.sample(kinds, len(kinds))
 
@@ -62,18 +70,14 @@ def transfer_leaders(cluster, random):
 
 
 def split(cluster, random):
-    slot, place = random.randrange(1, 16384), random.random()
-    insist(lambda: cluster.ctl("range", "split", "--slot", slot))
-    if len(insist(cluster.ranges)) > RANGES_MAX:
-        return f"split at slot {slot}, and {merge_at(cluster, place)}"
-    return f"split at slot {slot}"
+    done, place = split_anywhere(cluster, random), random.random()
+    return f"{done}, and {merge_at(cluster, place)}" if len(insist(cluster.ranges)) > RANGES_MAX else done
 
 
 def merge(cluster, random):
-    slot, place = random.randrange(1, 16384), random.random()
     if len(insist(cluster.ranges)) <= RANGES_MIN:
-        insist(lambda: cluster.ctl("range", "split", "--slot", slot))
-    return merge_at(cluster, place)
+        split_anywhere(cluster, random)
+    return merge_at(cluster, random.random())
 
 
 def rebuild_replicas(cluster, _):
@@ -83,6 +87,89 @@ def rebuild_replicas(cluster, _):
         cluster.wait(f"each range has {count} replicas",
                      lambda: all(len(one["replicas"]) == count for one in insist(cluster.ranges)), TIME_BUDGET)
     return "removed two replicas of each range, and added them again"
+
+
+def damage_at_rest(cluster, random):
+    store, pattern, harm = random.choice(cluster.nodes[STEADY_STORES:]), random.choice(READ_AT_START), random.choice([flip_bit, zero_block, cut_short, delete])
+    store.kill()
+    done = harm(path := largest(store, pattern), random)
+    cluster.start(store)
+    return f"killed {store.name}, and {done}: {heal(cluster, store, path)}"
+
+
+def damage_in_use(cluster, random):
+    store, harm = random.choice(cluster.nodes[STEADY_STORES:]), random.choice([flip_bit, zero_block])
+    # The store must not delete the file meanwhile.
+    store.process.send_signal(signal.SIGSTOP)
+    os.waitpid(store.process.pid, os.WUNTRACED)
+    done = harm(path := largest(store, "state/db/*.sst"), random)
+    store.process.send_signal(signal.SIGCONT)
+    return f"{done} while {store.name} runs: {heal(cluster, store, path)}"
+
+
+def largest(store, pattern):
+    return max(store.dir.glob(pattern), key=lambda it: it.stat().st_size)
+
+
+def flip_bit(path, random):
+    with open(path, "r+b") as file:
+        byte = os.pread(file.fileno(), 1, at := random.randrange(path.stat().st_size))
+        os.pwrite(file.fileno(), bytes([byte[0] ^ 1]), at)
+    return f"flipped a bit at {at} of {path.name}"
+
+
+def zero_block(path, random):
+    with open(path, "r+b") as file:
+        at = random.randrange(0, size := path.stat().st_size, BLOCK_BYTES)
+        os.pwrite(file.fileno(), bytes(min(BLOCK_BYTES, size - at)), at)
+    return f"zeroed the block at {at} of {path.name}"
+
+
+def cut_short(path, random):
+    os.truncate(path, size := random.randrange(path.stat().st_size))
+    return f"cut {path.name} to {size} bytes"
+
+
+def delete(path, _):
+    path.unlink()
+    return f"deleted {path.name}"
+
+
+def heal(cluster, store, path):
+    """Waits until a damaged store is sound again. It gets no help but a restart, as systemd would make one.
+
+    A damaged table file must be gone, because a compaction that meets its bad block would end the store during a later fault.
+    """
+    began, restarts, before = time.monotonic(), 0, store.log_file.stat().st_size
+
+    def is_healed():
+        nonlocal restarts
+        if (status := store.process.poll()) is not None:
+            if status == STATUS_WITHOUT_RESTART:
+                raise Failure(f"{store.name} has ended for good: {store.log()[-500:]}")
+            restarts += 1
+            cluster.start(store)
+        time.sleep(1)
+        return cluster.serves() and is_sound(cluster) and not (path.suffix == ".sst" and path.exists()) and store.process.poll() is None
+
+    until(f"{store.name} is healed", is_healed, 3 * TIME_BUDGET)
+    is_replaced = b"joins as a new store" in store.log_file.read_bytes()[before:]
+    return f"{'replaced' if is_replaced else 'sound'} after {time.monotonic() - began:.0f} s and {restarts} restarts"
+
+
+def is_sound(cluster):
+    """Whether all replicas are there, and agree. The comparison also reads the blocks that no client reads."""
+    try:
+        cluster.ctl("range", "check")
+        return cluster.is_healthy() and all(len(one["replicas"]) == len(cluster.nodes) for one in cluster.ranges())
+    except Failure:
+        return False
+
+
+def split_anywhere(cluster, random):
+    database, slot = random.randrange(DATABASES), random.randrange(1, 16384)
+    insist(lambda: cluster.ctl("range", "split", "--db", database, "--slot", slot))
+    return f"split database {database} at slot {slot}"
 
 
 def merge_at(cluster, place):

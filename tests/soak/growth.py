@@ -10,6 +10,7 @@ its level rises by more than its tolerance from the first third to the second, a
   So these resources are judged only for processes that have lived through the whole run.
 - The continuous backup takes memory and threads wherever it runs. So a process is judged by its samples with the backup, or by
   those without it, whichever are more.
+- A table's stream must keep its records for a day. So their size is subtracted from the disk of each store.
 - A leak below the tolerance passes. The tolerance holds for a third of any length, so a longer run finds a slower leak.
 """
 import dataclasses
@@ -20,6 +21,8 @@ MIB = 1 << 20
 WARM_UP_SECONDS, WARM_UP_BYTES = 600, 192 * MIB
 # A third must hold a whole saw tooth, and several faults.
 THIRD_SECONDS_MIN = 300
+# The size of one record in the stream of the load `orders`, with its key.
+STREAM_RECORD_BYTES = 80
 
 
 @dataclasses.dataclass(frozen=True)
@@ -112,7 +115,8 @@ def owners(samples, resource):
 
 
 def level(samples, resource, owner):
-    values = [sample[resource][owner] for sample in samples if owner in sample[resource]]
+    each_record = STREAM_RECORD_BYTES / MIB if resource == "disk" and owner != "archive" else 0
+    values = [sample[resource][owner] - each_record * sample["served"]["orders"] for sample in samples if owner in sample[resource]]
     if len(values) < 2:
         raise ValueError(f"a third of the run has no samples of the {resource} of {owner}")
     return statistics.quantiles(values, n=4, method="inclusive")[0]

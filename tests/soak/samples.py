@@ -1,7 +1,8 @@
 """Measures the stores from outside, and keeps the samples as lines of JSON.
 
   seconds         since the load began
-  written_bytes   what the cache has written so far, which is nearly all that is written
+  written_bytes   what the light cache has written so far
+  served          the successful requests so far, by heavy load
   pid             by store. A store that is down is missing here, and in the next five fields
   memory          anonymous resident memory in MiB, by store. The pages of the program's own files don't count
   heap            MiB that are allocated and not freed, by store
@@ -30,7 +31,7 @@ FIELDS = ["pid", "memory", "heap", "files", "threads", "cpu_seconds", "runs_back
 
 
 def take(cluster, archive, times):
-    """A sample, without its first two fields. `times` has the seconds of each operation since the last sample, by workload."""
+    """A sample, without its first three fields. `times` has the seconds of each operation since the last sample, by workload."""
     sample = {field: {} for field in FIELDS} | {"load": os.getloadavg()[0]}
     for store in cluster.nodes:
         sample["disk"][store.name] = disk_mib(store.dir)

@@ -1,10 +1,13 @@
 #!/usr/bin/env python3
-"""Runs five stores that are 1 ms apart under a steady load, with a fault every minute, and looks for wrong answers and leaks.
+"""Runs five stores that are 1 ms apart near their limit, with a fault every minute, and looks for wrong answers and leaks.
 
-The load has counters, a job queue, a cache that evicts, a table with an index and a search index, beside a continuous backup.
-Each reply is checked, and all data after each fault. At the end the newest restore point is restored into another cluster, and
-checked in the same way. The run also fails if memory, disk, file descriptors, threads or latency keep growing. That verdict needs
-a run of 30 minutes at the default rate; tests/soak/growth.py has the rule.
+The heavy loads are new keys that expire, a cache that evicts, a queue, a leaderboard, a search index and a table with a stream,
+beside a continuous backup. The run first measures how much of them the cluster can serve, and then offers a share of that.
+Light workloads run beside them, and compare each reply with a model. All data is checked after each fault. At the end the newest
+restore point is restored into another cluster, and checked in the same way.
+
+A run of 40 minutes or more also fails if the cluster has served less than half of its limit, or if memory, disk, file descriptors,
+threads or latency keep growing. tests/soak/growth.py has the rule.
 
 The output directory gets samples.jsonl, soak.svg and the stores' logs. The binaries are $RANGEKV and $RANGEKV_RELAY, by default
 those of the release profile.
@@ -30,6 +33,7 @@ import faults  # noqa: E402
 import growth  # noqa: E402
 import plot  # noqa: E402
 import samples  # noqa: E402
+import traffic  # noqa: E402
 from clients import TIME_BUDGET, Redis  # noqa: E402
 from lab import RANGEKV, TARGET, Failure, Lab, diagnostics  # noqa: E402
 from report import table  # noqa: E402
@@ -43,6 +47,10 @@ FAULTS_PER_VERIFY = 10
 PROBLEMS_MAX = 20
 # A run of this length fails if it has no verdict on growth.
 VERDICT_DUE_SECONDS = 40 * 60
+# The limit is measured for this long, after as long a time in which the cache fills and keys begin to expire.
+LIMIT_SECONDS = 60
+# The least share of its limit that each heavy load must reach in a long run, the faults included.
+SERVED_SHARE_MIN = 0.5
 
 
 class Soak:
@@ -53,7 +61,8 @@ class Soak:
         self.cluster = lab.cluster("soak", flags=[*FLAGS, "--backup-to", self.archive])
         given = self.cluster, options.seed
         self.cache, queue = applications.Cache(*given), applications.Queue(*given)
-        self.workloads = [applications.Counters(*given), queue, self.cache, applications.Table(*given), applications.Search(*given),
+        self.traffic = [load(*given) for load in traffic.LOADS]
+        self.workloads = [*self.traffic, applications.Counters(*given), queue, self.cache, applications.Table(*given), applications.Search(*given),
                           *(applications.Consumer(*given, queue, number) for number in range(2))]
         self.admin = Redis(self.cluster, random.Random(options.seed))
         # The main thread adds all workloads, and each removes itself when it has checked its data.
@@ -66,9 +75,11 @@ class Soak:
         try:
             for workload in self.workloads:
                 workload.create()
+            threads = [self.spawn(self.work, workload) for workload in self.workloads]
+            self.measure_limit()
             self.began = time.monotonic()
-            threads = [self.spawn(self.sample), *(self.spawn(self.work, workload) for workload in self.workloads)]
-            self.disturb()
+            threads.append(self.spawn(self.sample))
+            self.judge_rates(self.rates_during(self.disturb))
             self.is_writing = False
             self.check()
             self.is_over.set()
@@ -84,6 +95,27 @@ class Soak:
                 self.problems += [f"{log.name}: {line}" for line in diagnostics.read(log).splitlines() if "panicked" in line]
         errors = sum((workload.client.errors for workload in self.workloads), self.admin.errors)
         self.say(f"{self.faults} faults; operations: {dict(self.operations)}; failed requests: {dict(errors)}")
+
+    def measure_limit(self):
+        self.is_over.wait(LIMIT_SECONDS)
+        for load, rate in self.rates_during(lambda: self.is_over.wait(LIMIT_SECONDS)).items():
+            if not rate:
+                raise Failure(f"{load.name}: no request has succeeded: {dict(load.client.errors)}")
+            load.limit, load.rate = rate, rate * self.options.load
+        self.say("the limit, in requests a second: " + ", ".join(f"{it.name} {it.limit:,.0f}" for it in self.traffic))
+
+    def rates_during(self, function):
+        """The successful requests a second of each heavy load."""
+        began, before = time.monotonic(), {load: load.succeeded for load in self.traffic}
+        function()
+        return {load: (load.succeeded - count) / (time.monotonic() - began) for load, count in before.items()}
+
+    def judge_rates(self, rates):
+        print(table(["load", "limit, a second", "served, a second", "share"],
+                    [[load.name, f"{load.limit:,.0f}", f"{rate:,.0f}", f"{rate / load.limit:.2f}"] for load, rate in rates.items()]))
+        for load, rate in rates.items():
+            if self.seconds() >= VERDICT_DUE_SECONDS and rate < SERVED_SHARE_MIN * load.limit:
+                self.note(f"{load.name} has reached only {rate / load.limit:.2f} of its limit")
 
     def disturb(self):
         # The kinds have a generator of their own, so that their order depends only on the seed.
@@ -121,7 +153,7 @@ class Soak:
         for workload in self.workloads:
             workload.client.close()
             workload.client.cluster = self.cluster
-            self.attempt(workload.check, f"restored {workload.name}: ")
+            self.attempt(workload.check_restored, f"restored {workload.name}: ")
         self.say("restored the newest point, and checked it")
 
     def work(self, workload):
@@ -134,6 +166,8 @@ class Soak:
             if workload in self.to_check:
                 self.attempt(workload.check, f"{workload.name}: ")
                 self.to_check.remove(workload)
+            elif workload in self.traffic and not self.is_writing:
+                self.is_over.wait(0.1)
             elif not workload.share:
                 self.attempt(workload.step, f"{workload.name}: ")
             elif self.is_writing:
@@ -145,7 +179,8 @@ class Soak:
         with open(self.options.out / "samples.jsonl", "w") as file:
             while not self.is_over.wait(SAMPLE_SECONDS - self.seconds() % SAMPLE_SECONDS):
                 times = {name: [kept.popleft() for _ in range(len(kept))] for name, kept in self.times.items()}
-                head = {"seconds": self.seconds(), "written_bytes": self.cache.written_bytes}
+                head = {"seconds": self.seconds(), "written_bytes": self.cache.written_bytes,
+                        "served": {load.name: load.succeeded for load in self.traffic}}
                 print(json.dumps(head | samples.take(self.cluster, self.archive, times)), file=file, flush=True)
 
     def spawn(self, function, *arguments):
@@ -218,14 +253,15 @@ def main():
     parser = argparse.ArgumentParser(prog="./x soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=positive, default=60, metavar="N", help="how long the load runs (default: 60)")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="draws the faults and the operations (default: random)")
-    parser.add_argument("--rate", type=positive, default=20, metavar="N", help="operations a second, of one to four requests each (default: 20)")
+    parser.add_argument("--load", type=positive, default=0.75, metavar="SHARE", help="the share of the limit that the heavy loads offer (default: 0.75)")
+    parser.add_argument("--rate", type=positive, default=20, metavar="N", help="operations a second of the light workloads (default: 20)")
     parser.add_argument("--fault-seconds", type=positive, default=60, metavar="N", help="time from one fault to the next (default: 60)")
     parser.add_argument("--out", type=pathlib.Path, default=pathlib.Path(TARGET) / "soak", metavar="DIR",
                         help="the output directory (default: soak in the target directory)")
     parser.add_argument("--report-only", action="store_true", help="run nothing: plot and judge the samples in the output directory")
     options, problems = parser.parse_args(), []
     if not options.report_only:
-        print(f"./x soak --minutes {options.minutes:g} --seed {options.seed} --rate {options.rate:g} --fault-seconds {options.fault_seconds:g}", flush=True)
+        print(f"./x soak --minutes {options.minutes:g} --seed {options.seed} --load {options.load:g} --rate {options.rate:g} --fault-seconds {options.fault_seconds:g}", flush=True)
         options.out.mkdir(parents=True, exist_ok=True)
         (options.out / "samples.jsonl").write_text("")
         try:

@@ -9,7 +9,7 @@ import heap
 USUAL = {"heap": 150, "memory": 200, "disk": 160, "files": 60, "threads": 30, "latency": 4}
 
 
-def run(resource="heap", added=lambda minute: 0, minutes=60, owner="n1", kib_a_second=256, backup_from=0):
+def run(resource="heap", added=lambda minute: 0, minutes=60, owner="n1", kib_a_second=256, backup_from=0, orders_a_second=0):
     """The samples of two stores. n2 is restarted every 20 minutes. `added` changes one resource of one of them.
 
     The backup moves from n2 to n1 at the minute `backup_from`.
@@ -19,6 +19,7 @@ def run(resource="heap", added=lambda minute: 0, minutes=60, owner="n1", kib_a_s
         sample = {name: {"n1": value, "n2": value} for name, value in USUAL.items()}
         sample[resource][owner] += added(seconds / 60)
         sample["runs_backup"] = {"n1": seconds >= backup_from * 60, "n2": seconds < backup_from * 60}
+        sample["served"] = {"orders": seconds * orders_a_second}
         pids = {"n1": 1, "n2": 2 + seconds // 1200}
         samples.append(sample | {"seconds": seconds, "written_bytes": seconds * kib_a_second << 10, "pid": pids})
     return samples
@@ -64,6 +65,12 @@ class Growth(unittest.TestCase):
         for at in range(60):
             self.assertFalse(growing("heap", lambda minute: 20 * (minute >= at) + 20 * (minute >= 45), backup_from=at), at)
             self.assertTrue(growing("heap", lambda minute: 20 * (minute >= at) + minute, backup_from=at), at)
+
+    def test_the_records_of_a_stream_pass_and_hide_no_leak(self):
+        each_minute = 60 * 200 * growth.STREAM_RECORD_BYTES / growth.MIB
+        self.assertTrue(growing("disk", lambda minute: each_minute * minute))
+        self.assertFalse(growing("disk", lambda minute: each_minute * minute, orders_a_second=200))
+        self.assertTrue(growing("disk", lambda minute: 2 * each_minute * minute, orders_a_second=200))
 
     def test_ever_higher_spikes_of_faults_pass(self):
         self.assertFalse(growing("latency", lambda minute: 100 * minute * (minute % 1 < 0.4)))

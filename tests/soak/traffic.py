@@ -1,0 +1,168 @@
+"""The soak's heavy loads. They take the cluster near its limit, which the exact models of applications.py are too slow for.
+
+Each load has a database or a table of its own, and `rangekv bench` sends its requests, in *pieces* of some seconds. A load
+knows only how many requests have succeeded and how many have failed. `check` compares sums and sizes of the data with these counts.
+
+At first all loads run together as fast as they can. The rates that they then reach are the cluster's *limit* for this mix.
+From then on each load offers a fixed share of its limit, also while a fault lasts.
+"""
+import collections
+import json
+import subprocess
+import time
+
+from applications import Workload, expect
+from clients import Dynamo, Redis
+from lab import RANGEKV, Failure
+
+PIECE_SECONDS, MIB = 10, 1 << 20
+# The kinds of errors that `rangekv bench` itself reports.
+LOST = {"CONNECT", "CONNECTION", "TIMEOUT"}
+
+
+class Traffic(Workload):
+    """`flags` are those of `rangekv bench`."""
+
+    share, clients = None, 20
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        # In requests a second. A rate of None means as fast as the cluster answers.
+        self.limit = self.rate = None
+        # `unacknowledged` counts the failed requests that are known to have taken effect.
+        self.succeeded = self.failed = self.unacknowledged = 0
+
+    def step(self):
+        addresses = [self.client.address(store) for store in self.client.cluster.running]
+        command = [RANGEKV, "bench", "--json", "--endpoints", ",".join(self.random.sample(addresses, len(addresses))),
+                   "--database", self.database, "--clients", self.clients, "--seed", self.random.randrange(1 << 60), "--warmup", "0s",
+                   "--duration", f"{PIECE_SECONDS}s", "--timeout", "5s", *(["--rate", self.rate] if self.rate else []), *self.flags.split()]
+        done = subprocess.run(list(map(str, command)), capture_output=True, text=True)
+        if not done.stdout:
+            # A store has not answered, so no request was sent. A load that never starts fails the run by its low rate.
+            self.client.errors["no connection"] += 1
+            time.sleep(0.2)
+            return
+        report = json.loads(done.stdout)
+        self.succeeded += report["succeeded"]
+        self.failed += report["failed"]
+        for kind, error in report["errors"].items():
+            self.client.errors[kind] += error["count"]
+            if kind.upper() not in LOST and not self.client.is_caused_by_faults(kind, error["example"]):
+                raise Failure(f"{error['count']} requests have got {kind}: {error['example']}")
+
+    def expect_counted(self, what, count):
+        """`count` must have risen by one with each request. A failed request may have taken effect, or may still do so."""
+        least, self.unacknowledged = self.succeeded + self.unacknowledged, count - self.succeeded
+        if not least <= count <= self.succeeded + self.failed:
+            raise Failure(f"{what} is {count}, expected {least} to {self.succeeded + self.failed}")
+
+
+class Sessions(Traffic):
+    """New keys that expire. The expired ones don't pile up."""
+
+    database, TTL_SECONDS = 1, 20
+    flags = f"--keys {10 ** 12} --pipeline 4 -- SET session:__key__ __value__ EX {TTL_SECONDS}"
+
+    def check(self):
+        # `INFO` counts an expired key until it is removed.
+        keys = int(self.client.ask("INFO", "keyspace").decode().partition(f"db{self.database}:keys=")[2].partition(",")[0] or 0)
+        if keys > 2 * self.TTL_SECONDS * self.limit:
+            raise Failure(f"{keys} keys are held, of which about {self.TTL_SECONDS * self.rate:.0f} live")
+
+
+class Pages(Traffic):
+    """A cache whose keys would take a hundred times its limit. Eviction keeps up."""
+
+    database, MAXMEMORY_BYTES = 2, 16 * MIB
+    flags = "--keys 1600000 --distribution zipf --zipf-exponent 0.8 --value-size 1000 -- SET page:__key__ __value__" + " ; GET page:__other__" * 4
+
+    def create(self):
+        self.client.cluster.ctl("database", "set", self.database, f"maxmemory={self.MAXMEMORY_BYTES}", "policy=allkeys-lru")
+
+    def check(self):
+        if (keys := self.client.ask("DBSIZE")) * 1000 > 1.5 * self.MAXMEMORY_BYTES:
+            raise Failure(f"{keys} keys are held")
+
+
+class Jobs(Traffic):
+    """A queue with a backlog. Each request takes a job, adds one, and counts that."""
+
+    database, flags = 3, "-- RPOP jobs ; MULTI ; LPUSH jobs __value__ ; INCR added ; EXEC"
+
+    def create(self):
+        self.client.ask("LPUSH", "jobs", *range(5000))
+
+    def check(self):
+        self.expect_counted("the number of added jobs", int(self.client.ask("GET", "added") or 0))
+
+
+class Leaderboard(Traffic):
+    """Each request gives a player a point, and reads the player's rank and the top ten."""
+
+    database = 4
+    flags = "--keys 5000 -- ZREVRANGE board 0 9 WITHSCORES ; ZREVRANK board player:__key__ ; ZINCRBY board 1 player:__key__"
+
+    def check(self):
+        scores = [int(it) for it in self.client.ask("ZRANGE", "board", 0, -1, "WITHSCORES")[1::2]]
+        expect("the order of the scores", scores, sorted(scores))
+        self.expect_counted("the sum of the scores", sum(scores))
+
+
+class Articles(Traffic):
+    """Indexed hashes are overwritten and searched. The index has each hash once."""
+
+    database = 5
+    flags = ("--keys 5000 --value-size 32 -- HSET article:__key__ author __other__ rank __number__ text __value__ ; "
+             "FT.SEARCH articles @author:{__key__} LIMIT 0 3")
+
+    def create(self):
+        self.client.ask(*"FT.CREATE articles PREFIX 1 article: SCHEMA author TAG rank NUMERIC text TEXT".split())
+
+    def check(self):
+        # A request that has timed out may still add a hash.
+        least = self.client.ask("DBSIZE")
+        found = self.client.ask("FT.SEARCH", "articles", "@rank:[0 +inf]", "LIMIT", 0, 0)[0]
+        if not least <= found <= self.client.ask("DBSIZE"):
+            raise Failure(f"the index has {found} of {least} hashes")
+
+
+class Orders(Traffic):
+    """A table with a stream. Each request adds one to an item's number, and the stream has each change once and in order."""
+
+    protocol, clients, TABLE = Dynamo, 5, {"TableName": "orders"}
+    flags = "--protocol dynamodb --table orders --keys 1000 --command incr"
+
+    def create(self):
+        table = self.client.create_table(self.TABLE | {
+            "KeySchema": [{"AttributeName": "pk", "KeyType": "HASH"}], "AttributeDefinitions": [{"AttributeName": "pk", "AttributeType": "S"}],
+            "StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"},
+        })
+        # The last sequence number that was read, by shard. And the number of each item, as the stream has told it.
+        self.stream, self.read_to, self.streamed = {"StreamArn": table["LatestStreamArn"]}, {}, collections.Counter()
+
+    def check(self):
+        stored = self.check_restored()
+        for item in self.new_images():
+            key = item["pk"]["S"]
+            self.streamed[key] += 1
+            expect(f"the next change of {key} in the stream", int(item["n"]["N"]), self.streamed[key])
+        expect("the changes that the stream lacks", dict(stored - self.streamed), {})
+
+    def check_restored(self):
+        """A backup has no records of streams. Returns the number of each item."""
+        stored = collections.Counter({it["pk"]["S"]: int(it["n"]["N"]) for it in self.client.items("Scan", self.TABLE | {"ConsistentRead": True})})
+        self.expect_counted("the sum of the items", stored.total())
+        return stored
+
+    def new_images(self):
+        """The changes since the last call. Parents are listed before their children."""
+        for shard in (it["ShardId"] for it in self.client.ask("DescribeStream", self.stream)["StreamDescription"]["Shards"]):
+            start = {"ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "SequenceNumber": self.read_to[shard]} if shard in self.read_to else {}
+            position = self.client.ask("GetShardIterator", self.stream | {"ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"} | start)["ShardIterator"]
+            while position and (page := self.client.ask("GetRecords", {"ShardIterator": position}))["Records"]:
+                position, self.read_to[shard] = page.get("NextShardIterator"), page["Records"][-1]["dynamodb"]["SequenceNumber"]
+                yield from (it["dynamodb"]["NewImage"] for it in page["Records"])
+
+
+LOADS = Sessions, Pages, Jobs, Leaderboard, Articles, Orders

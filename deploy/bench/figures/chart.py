@@ -1,4 +1,4 @@
-"""Draws bar charts and line charts as SVG. The same runs give the same bytes, and text stays text."""
+"""Draws bar charts, dot charts and line charts as SVG. The same runs give the same bytes, and text stays text."""
 import statistics
 
 import matplotlib
@@ -18,8 +18,8 @@ STYLE = {
 }
 # In inches. A row holds one bar, or the gap between two loads. The head holds the legend and the panels' titles.
 WIDTH, LOADS_WIDTH, ROW, HEAD = 9, 2.6, 0.18, 0.6
-# The height of a row of line charts, in inches.
-LINE_ROW = 1.1
+# The heights of a row of line charts and of a row of dots, in inches.
+LINE_ROW, DOT_ROW = 1.1, 0.2
 # The longest bar of a load takes this share of its panel. The rest is for its figure.
 BAR_MAX = 0.68
 
@@ -57,6 +57,26 @@ def draw(path, loads, systems, panels):
         figure.legend(handles=[Patch(facecolor=colour, label=title) for title, colour in systems.values()],
                       loc="upper left", bbox_to_anchor=(left, 1), ncols=len(systems), frameon=False,
                       borderpad=0, borderaxespad=0.2, handlelength=1)
+        save(figure, path)
+
+
+def draw_dots(path, loads, systems, unit):
+    """Draws a row for each load, with a dot for each system. All rows share a logarithmic scale, so equal distances are equal ratios.
+
+    `loads` has the value of each system by the load's title, and `systems` has (title, colour, marker) by name.
+    """
+    with matplotlib.rc_context(STYLE):
+        figure = Figure(figsize=(WIDTH, 2 * HEAD + len(loads) * DOT_ROW), layout="constrained")
+        axes, rows = figure.subplots(), [title.replace("`", "") for title in loads]
+        for layer, (system, (title, colour, marker)) in enumerate(systems.items()):
+            axes.scatter([values[system] for values in loads.values()], rows, color=colour, marker=marker, label=title, zorder=9 - layer)
+        axes.set(xscale="log", ylim=(len(rows) - 0.5, -0.5))
+        axes.set_xlabel(unit, color=TEXT)
+        axes.xaxis.set_major_formatter("{x:,.0f}")
+        axes.tick_params(which="both", colors=TEXT, left=False)
+        axes.grid(color=TEXT, alpha=0.25, linewidth=0.5)
+        axes.spines[:].set_visible(False)
+        axes.legend(loc="lower left", bbox_to_anchor=(0, 1), frameon=False, borderpad=0, handlelength=1)
         save(figure, path)
 
 

@@ -93,6 +93,18 @@ class OverTime(Long):
         return f"![Line charts over time: {'; '.join(self.panels.values())}](figures/{svg.name})\n\n{super().render(named, svg)}"
 
 
+@dataclasses.dataclass
+class BesidePeers(Long):
+    """A long section that begins with a chart of the `rates` of its table `loads`."""
+
+    # The title, the colour and the marker of each system.
+    systems: dict
+
+    def render(self, raw, svg):
+        chart.draw_dots(svg, raw["loads"]["rates"], self.systems, "operations per second (logarithmic scale)")
+        return f"![Dot chart: operations per second of each load and system](figures/{svg.name})\n\n{super().render(raw, svg)}"
+
+
 def read_loopback(raw):
     runs = [
         {**run, **run["latency_ms"], "rate": run["throughput"], "cpu": run["server_cpu_micros_per_request"],
@@ -166,7 +178,11 @@ SECTIONS = {
     ),
     "round-trips": RoundTrips(with_delay("trips", "--workloads", "")),
     "steady": OverTime({"rate": "requests per second", "held_keys": "keys held", "disk_mib": "disk of a store, MiB"}),
-    "applications": Long(),
+    "applications": BesidePeers({
+        "RangeKV": ("RangeKV: three stores. A write waits until two have it on disk.", chart.BLUE, "o"),
+        "Redis": ("Redis: a primary and two replicas. It does not wait for the replicas.", chart.RED, "s"),
+        "Kvrocks": ("Kvrocks: a primary and two replicas. It does not wait for the replicas.", chart.GREEN, "^"),
+    }),
     "followers": Long(),
     "large": Long(),
     "machines": Long(),

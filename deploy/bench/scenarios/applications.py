@@ -116,7 +116,8 @@ def compare(results, flags, name, loads):
             for system in (it for number in range(flags.rounds) for it in rotated(systems, number)):
                 runs[system.name].append(measure(system, flags, words))
                 time.sleep(0.3)
-            (rate, micros), *others = ([statistics.median(column) for column in zip(*its)] for its in runs.values())
+            (rate, micros), *others = medians = [[statistics.median(column) for column in zip(*its)] for its in runs.values()]
+            results.tables[name].setdefault("rates", {})[title] = {system: its[0] for system, its in zip(runs, medians)}
             cells = [f"{rate:,.0f}, {micros:.0f} µs"]
             for (peer, its), (other_rate, other_micros) in zip(ratios.items(), others):
                 its.append(rate / other_rate)

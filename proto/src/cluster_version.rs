@@ -40,6 +40,9 @@ impl ClusterVersion {
     /// The record of an import names the tables whose exports it may read. Release 0.2.0 can't update such a record.
     pub const IMPORT_RIGHTS: ClusterVersion = ClusterVersion(14);
 
+    /// A large deleted value goes by a range deletion. After each, release 0.2.0 would rebuild the range's search indexes.
+    pub const CLEARED_GARBAGE: ClusterVersion = ClusterVersion(14);
+
     /// The oldest version whose restore points this program reads. It need not rise with [`OLDEST`](Self::OLDEST).
     pub const OLDEST_RESTORED: ClusterVersion = ClusterVersion(13);
 

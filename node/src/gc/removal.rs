@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rangekv_model::eval::continue_if;
 use rangekv_model_redis::internal::gc::{clear_version_command, command_for, GcPageResult};
 use rangekv_model_redis::layout::keys;
-use rangekv_proto::{EvaluatorId, RangeDescriptor};
+use rangekv_proto::{ClusterVersion, EvaluatorId, RangeDescriptor};
 use std::sync::Arc;
 
 /// Records of one command: about a millisecond of the worker. More would travel in chunks.
@@ -74,7 +74,7 @@ async fn remove_page(
         );
         // The elements of a large value may be on disk only. These reads bring them into the cache for the worker.
         let is_large = blocking(node, move |node| {
-            if may_clear {
+            if may_clear && node.shared.cluster_version() >= ClusterVersion::CLEARED_GARBAGE {
                 return is_worth_clearing(node, &from);
             }
             node.stores

@@ -89,3 +89,16 @@ fn a_cache_stays_near_its_limit() {
         )
     });
 }
+
+#[test]
+fn a_large_deleted_value_goes_by_a_range_deletion() {
+    let mut cluster = Scripted::new(3);
+    cluster.connect(0);
+    cluster.load(100, |_| format!("RPUSH t{}", words(|_| " v".into())));
+    let [_, _, records] = cluster.cost(|cluster| {
+        cluster.load(0, |_| "DEL t".into());
+        cluster.pass_ms(20_000);
+    });
+    assert_eq!(cluster.stored_records(0), 0);
+    assert!(records < 10 * RECORDS, "{records}");
+}

@@ -55,7 +55,7 @@ def upgrade(node):
 
 
 def check_unfinalized(node, version):
-    """All nodes run today's program, and the cluster refuses what the release of `version` could not read."""
+    """All nodes run today's program, and the cluster still has the version of the release."""
     until("the upgrade can be finalized", lambda: upgrade(node)["state"] == "ready")
     assert cluster_version(node) == version
 
@@ -189,6 +189,10 @@ def fill_modules(node):
 def fill_14(node):
     for bit in 5, 9_000, 300_000:
         commands(node)("SETBIT", "string:bitmap", bit, 1)
+    # A bitmap of version 13 has larger chunks.
+    call, ones = commands(node), commands(node)("BITCOUNT", "string:sparse")
+    assert call("SETBIT", "string:sparse", 9_000, 1) == 0 and call("GETBIT", "string:sparse", 200_000) == 1
+    assert call("BITCOUNT", "string:sparse") == ones + 1
 
 
 FILLS = {13: fill_13, 14: fill_14}

@@ -57,10 +57,16 @@ class Load:
         time.sleep(0.1)
         return self.random.choice(clients)
 
+    def connected(self):
+        """A client whose node answers. A request to a stopped node has no effect, so it must not excuse a lost or a doubled write."""
+        (client := self.any(self.redis)).ping()
+        return client
+
     def count(self):
         """An increment counts once, and a pipelined read sees it."""
+        client = self.connected()
         self.counts_sent += 1
-        value, seen = self.any(self.redis).pipeline(transaction=False).incr("counter").get("counter").execute()
+        value, seen = client.pipeline(transaction=False).incr("counter").get("counter").execute()
         assert self.counted < value <= int(seen) <= self.counts_sent, (self.counted, value, seen, self.counts_sent)
         self.counted = value
 
@@ -82,8 +88,9 @@ class Load:
         self.pushed.add(self.pushes_sent)
 
     def pop(self):
+        client = self.connected()
         self.pops_lost += 1
-        popped = self.any(self.redis).blpop([f"queue:{n}" for n in range(3)], 1)
+        popped = client.blpop([f"queue:{n}" for n in range(3)], 1)
         self.pops_lost -= 1
         self.popped += [int(popped[1])] if popped else []
 
@@ -107,6 +114,7 @@ class Load:
         jobs = self.popped + [int(job) for n in range(3) for job in call("LRANGE", f"queue:{n}", 0, -1)]
         assert len(jobs) == len(set(jobs)), "a job was delivered twice"
         assert len(self.pushed - set(jobs)) <= self.pops_lost, f"the jobs {self.pushed - set(jobs)} are lost"
+        print(f"{self.pops_lost} pops had no reply, and {self.counts_sent - self.counted} increments were not seen")
         while self.transfer:
             self.pay_by_items()
         assert items(client, SCRATCH) == items(client, SCRATCH, IndexName="by-a") == self.balances
@@ -240,6 +248,7 @@ def check_between(one, other):
 def check_mixed(cluster, clients, cache, expected, replies, new, old):
     """Both programs serve, whichever of them leads."""
     for leader in new, old:
+        cluster.drop_followers(leader)
         cluster.lead(leader)
         slot = 1000 + next(NUMBERS)
         cluster.order(f"range split --slot {slot}")
@@ -354,11 +363,13 @@ def check():
         for node in n2, n4:
             cluster.replace(node, BINARY)
         expected = check_rollback(cluster, clients, cache, keep_point, before, expected)
+        assert before >= 14 or not follower_reads(cluster)
         contents.finalize(n4)
         for node in cluster.nodes:
-            until("the cluster version rises", lambda: version_at(node) == newest)
+            until("the cluster version rises", lambda: metric(node, "rangekv_cluster_version") == newest)
         cluster.lead(n4)
         cache.check(clients, n4)
+        until("followers serve reads", lambda: [contents.read(n1)] and follower_reads(cluster))
     strange = [repr(error) for error in clients.failed if not is_retryable(error)]
     assert not strange, strange
     load.check_end(n4)
@@ -378,9 +389,12 @@ def check():
         check_release_is_refused(cluster, n3)
 
 
-def version_at(node):
-    """The cluster version as one node knows it."""
-    return json.loads(node.get("/metrics"))["rangekv_cluster_version"]["samples"][0]["value"]
+def metric(node, name):
+    return sum(sample["value"] for sample in json.loads(node.get("/metrics"))[name]["samples"])
+
+
+def follower_reads(cluster):
+    return sum(metric(node, "rangekv_follower_reads_total") for node in cluster.nodes)
 
 
 def check_release_is_refused(cluster, node):

@@ -121,6 +121,14 @@ class Upgraded(SecuredCluster):
     def ranges(self):
         return until("the ranges are listed", lambda: self.ask("ctl range list"))
 
+    def drop_followers(self, node):
+        """Moves the followers of data ranges away from one store, so that `lead` sends it snapshots."""
+        names = self.names()
+        for it in self.ranges():
+            holders = {names[replica["store"]] for replica in it["replicas"]}
+            if it["id"] != 1 and node.name in holders - {names.get(it["leader"])}:
+                self.order(f"range move {it['id']} {node.name} {min(set(names.values()) - holders)} --wait={TIME_BUDGET}s")
+
     def lead(self, node, only=None):
         """Makes one store the leader of all ranges, or of one. If it lacks a replica, it gets a snapshot from the previous leader."""
         names = self.names()

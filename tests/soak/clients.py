@@ -93,6 +93,9 @@ class Redis(Client):
     def is_caused_by_faults(self, _, text):
         return text.startswith(tuple(self.OUTCOMES))
 
+    def is_refusal(self, kind):
+        return self.OUTCOMES.get(kind) is Refused
+
     def disconnect(self):
         self.connection.socket.close()
 
@@ -125,8 +128,11 @@ class Dynamo(Client):
     def is_caused_by_faults(self, kind, _):
         return kind in self.REFUSALS | self.SERVER_ERRORS
 
+    def is_refusal(self, kind):
+        return kind in self.REFUSALS
+
     def connect(self, store):
-        connection = http.client.HTTPConnection(store.dynamo, timeout=resp.TIMEOUT)
+        connection = http.client.HTTPConnection(self.address(store), timeout=resp.TIMEOUT)
         connection.connect()
         return connection
 

@@ -70,13 +70,13 @@ def transfer_leaders(cluster, random):
 
 
 def split(cluster, random):
-    done, place = split_anywhere(cluster, random), random.random()
+    done, place = split_at(cluster, random.randrange(DATABASES), random.randrange(1, 16384)), random.random()
     return f"{done}, and {merge_at(cluster, place)}" if len(insist(cluster.ranges)) > RANGES_MAX else done
 
 
 def merge(cluster, random):
     if len(insist(cluster.ranges)) <= RANGES_MIN:
-        split_anywhere(cluster, random)
+        split(cluster, random)
     return merge_at(cluster, random.random())
 
 
@@ -84,8 +84,7 @@ def rebuild_replicas(cluster, _):
     """Two stores give up their replica of each range, and get it back as a snapshot."""
     for setting, count in (3, 3), ("auto", len(cluster.nodes)):
         insist(lambda: cluster.ctl("config", "set", "replication-factor", setting))
-        cluster.wait(f"each range has {count} replicas",
-                     lambda: all(len(one["replicas"]) == count for one in insist(cluster.ranges)), TIME_BUDGET)
+        cluster.wait(f"each range has {count} replicas", lambda: has_replicas(cluster, count), TIME_BUDGET)
     return "removed two replicas of each range, and added them again"
 
 
@@ -138,12 +137,15 @@ def delete(path, _):
 def heal(cluster, store, path):
     """Waits until a damaged store is sound again. It gets no help but a restart, as systemd would make one.
 
+    A running store can't mend its local records, and asks to be replaced. It is restarted once, since a start replaces it.
     A damaged table file must be gone, because a compaction that meets its bad block would end the store during a later fault.
     """
     began, restarts, before = time.monotonic(), 0, store.log_file.stat().st_size
 
     def is_healed():
         nonlocal restarts
+        if not restarts and b"can't be removed; replace this store" in store.log_file.read_bytes()[before:]:
+            store.kill()
         if (status := store.process.poll()) is not None:
             if status == STATUS_WITHOUT_RESTART:
                 raise Failure(f"{store.name} has ended for good: {store.log()[-500:]}")
@@ -161,23 +163,28 @@ def is_sound(cluster):
     """Whether all replicas are there, and agree. The comparison also reads the blocks that no client reads."""
     try:
         cluster.ctl("range", "check")
-        return cluster.is_healthy() and all(len(one["replicas"]) == len(cluster.nodes) for one in cluster.ranges())
+        return cluster.is_healthy() and has_replicas(cluster, len(cluster.nodes))
     except Failure:
         return False
 
 
-def split_anywhere(cluster, random):
-    database, slot = random.randrange(DATABASES), random.randrange(1, 16384)
+def has_replicas(cluster, count):
+    return all(len(one["replicas"]) == count for one in insist(cluster.ranges))
+
+
+def split_at(cluster, database, slot):
     insist(lambda: cluster.ctl("range", "split", "--db", database, "--slot", slot))
     return f"split database {database} at slot {slot}"
 
 
 def merge_at(cluster, place):
     """Merges the range at a place from 0 to 1 in the list of ranges with its right neighbour."""
-    lefts = insist(cluster.ranges)[:-1]
-    left = lefts[int(place * len(lefts))]["id"]
-    insist(lambda: cluster.ctl("range", "merge", left))
-    return f"merged range {left} with the next"
+    def attempt():
+        lefts = cluster.ranges()[:-1]
+        cluster.ctl("range", "merge", left := lefts[int(place * len(lefts))]["id"])
+        return left
+
+    return f"merged range {insist(attempt)} with the next"
 
 
 def insist(command):

@@ -12,6 +12,7 @@ its level rises by more than its tolerance from the first third to the second, a
   those without it, whichever are more.
 - A table's stream must keep its records for a day. So their size is subtracted from the disk of each store.
 - A leak below the tolerance passes. The tolerance holds for a third of any length, so a longer run finds a slower leak.
+- A leak that begins in the second half of the run makes only one step, and passes. Look at the plot.
 """
 import dataclasses
 import statistics
@@ -21,8 +22,8 @@ MIB = 1 << 20
 WARM_UP_SECONDS, WARM_UP_BYTES = 600, 192 * MIB
 # A third must hold a whole saw tooth, and several faults.
 THIRD_SECONDS_MIN = 300
-# The size of one record in the stream of the load `orders`, with its key.
-STREAM_RECORD_BYTES = 80
+# The size on disk of one record in the stream of the load `orders`. It has 80 bytes before compression.
+STREAM_RECORD_BYTES = 40
 
 
 @dataclasses.dataclass(frozen=True)

@@ -39,7 +39,7 @@ from lab import RANGEKV, TARGET, Failure, Lab, diagnostics  # noqa: E402
 from report import table  # noqa: E402
 
 # Caches, logs and the backup's retention are small, so that they are full after the warm-up. The defaults would take days.
-FLAGS = ["--initial-ranges", 4, "--memory", "512MiB", "--cache", "32MiB", "--log-history", "32MiB", "--backup-keep", "2m"]
+FLAGS = ["--initial-ranges", 3, "--memory", "512MiB", "--cache", "32MiB", "--log-history", "32MiB", "--backup-keep", "2m"]
 SAMPLE_SECONDS = 10
 # The archive is verified after every so many faults.
 FAULTS_PER_VERIFY = 10
@@ -69,18 +69,24 @@ class Soak:
         self.to_check = set()
         self.times = {it.name: collections.deque() for it in self.workloads if it.share}
         self.operations, self.problems, self.faults = collections.Counter(), [], 0
-        self.is_writing, self.is_over, self.began = True, threading.Event(), time.monotonic()
+        self.is_writing, self.is_over = True, threading.Event()
+        self.begin()
 
     def run(self):
         try:
             for workload in self.workloads:
                 workload.create()
+            # The limit must hold for several leaders, since the faults will split these databases too.
+            for load in self.traffic[1::2]:
+                faults.split_at(self.cluster, load.database, 8192)
             threads = [self.spawn(self.work, workload) for workload in self.workloads]
             self.measure_limit()
-            self.began = time.monotonic()
+            self.begin()
             threads.append(self.spawn(self.sample))
-            self.judge_rates(self.rates_during(self.disturb))
+            self.disturb()
+            self.judge_rates()
             self.is_writing = False
+            faults.insist(lambda: self.cluster.ctl("range", "check"))
             self.check()
             self.is_over.set()
             for thread in threads:
@@ -98,24 +104,28 @@ class Soak:
 
     def measure_limit(self):
         self.is_over.wait(LIMIT_SECONDS)
-        for load, rate in self.rates_during(lambda: self.is_over.wait(LIMIT_SECONDS)).items():
-            if not rate:
+        self.begin()
+        self.is_over.wait(LIMIT_SECONDS)
+        for load in self.traffic:
+            if not (rate := self.served(load)):
                 raise Failure(f"{load.name}: no request has succeeded: {dict(load.client.errors)}")
             load.limit, load.rate = rate, rate * self.options.load
         self.say("the limit, in requests a second: " + ", ".join(f"{it.name} {it.limit:,.0f}" for it in self.traffic))
 
-    def rates_during(self, function):
-        """The successful requests a second of each heavy load."""
-        began, before = time.monotonic(), {load: load.succeeded for load in self.traffic}
-        function()
-        return {load: (load.succeeded - count) / (time.monotonic() - began) for load, count in before.items()}
+    def begin(self):
+        """Counts `seconds` and `served` from now."""
+        self.began, self.succeeded_before = time.monotonic(), {load: load.succeeded for load in self.traffic}
 
-    def judge_rates(self, rates):
+    def served(self, load):
+        """The successful requests a second of a heavy load."""
+        return (load.succeeded - self.succeeded_before[load]) / self.seconds()
+
+    def judge_rates(self):
         print(table(["load", "limit, a second", "served, a second", "share"],
-                    [[load.name, f"{load.limit:,.0f}", f"{rate:,.0f}", f"{rate / load.limit:.2f}"] for load, rate in rates.items()]))
-        for load, rate in rates.items():
-            if self.seconds() >= VERDICT_DUE_SECONDS and rate < SERVED_SHARE_MIN * load.limit:
-                self.note(f"{load.name} has reached only {rate / load.limit:.2f} of its limit")
+                    [[it.name, f"{it.limit:,.0f}", f"{self.served(it):,.0f}", f"{self.served(it) / it.limit:.2f}"] for it in self.traffic]))
+        for load in self.traffic:
+            if self.seconds() >= VERDICT_DUE_SECONDS and (share := self.served(load) / load.limit) < SERVED_SHARE_MIN:
+                self.note(f"{load.name} has reached only {share:.2f} of its limit")
 
     def disturb(self):
         # The kinds have a generator of their own, so that their order depends only on the seed.
@@ -129,7 +139,7 @@ class Soak:
             self.faults += 1
             self.cluster.wait(f"the cluster is healthy, after: {done}", lambda: self.cluster.is_healthy() and self.cluster.serves(), TIME_BUDGET)
             self.check()
-            self.say(done)
+            self.say(f"{done}; the least served share is {min(self.served(it) / it.limit for it in self.traffic):.2f}")
             if self.faults % FAULTS_PER_VERIFY == 0:
                 self.attempt(self.verify)
 
@@ -140,6 +150,9 @@ class Soak:
         if self.is_over.is_set():
             raise Failure("the run is given up")
         self.attempt(lambda: self.admin.ask("SAVE"))
+        # The cluster would replace a replica that differs, and no client might notice.
+        if differing := [it for it in faults.insist(lambda: self.cluster.ctl("status"))["findings"] if it["kind"] in ("differs", "no-majority")]:
+            raise Failure(f"replicas differ: {differing}")
 
     def verify(self):
         self.rangekv("backup", "verify", "--deep", "--scratch", self.lab.work, "--from", self.archive)

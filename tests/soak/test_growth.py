@@ -67,10 +67,10 @@ class Growth(unittest.TestCase):
             self.assertTrue(growing("heap", lambda minute: 20 * (minute >= at) + minute, backup_from=at), at)
 
     def test_the_records_of_a_stream_pass_and_hide_no_leak(self):
-        each_minute = 60 * 200 * growth.STREAM_RECORD_BYTES / growth.MIB
+        each_minute = 60 * 400 * growth.STREAM_RECORD_BYTES / growth.MIB
         self.assertTrue(growing("disk", lambda minute: each_minute * minute))
-        self.assertFalse(growing("disk", lambda minute: each_minute * minute, orders_a_second=200))
-        self.assertTrue(growing("disk", lambda minute: 2 * each_minute * minute, orders_a_second=200))
+        self.assertFalse(growing("disk", lambda minute: each_minute * minute, orders_a_second=400))
+        self.assertTrue(growing("disk", lambda minute: 2 * each_minute * minute, orders_a_second=400))
 
     def test_ever_higher_spikes_of_faults_pass(self):
         self.assertFalse(growing("latency", lambda minute: 100 * minute * (minute % 1 < 0.4)))

@@ -16,6 +16,8 @@ from clients import Dynamo, Redis
 from lab import RANGEKV, Failure
 
 PIECE_SECONDS, MIB = 10, 1 << 20
+# The effects of a fault end within so many checks.
+CHECKS_OF_GRACE = 3
 # The kinds of errors that `rangekv bench` itself reports.
 LOST = {"CONNECT", "CONNECTION", "TIMEOUT"}
 
@@ -29,33 +31,45 @@ class Traffic(Workload):
         super().__init__(*arguments)
         # In requests a second. A rate of None means as fast as the cluster answers.
         self.limit = self.rate = None
-        # `unacknowledged` counts the failed requests that are known to have taken effect.
-        self.succeeded = self.failed = self.unacknowledged = 0
+        # `unknown` counts the failed requests that may take effect, and `unacknowledged` those that are known to have done so.
+        self.succeeded = self.unknown = self.unacknowledged = 0
+        self.unknown_at_checks = collections.deque([0], maxlen=CHECKS_OF_GRACE)
+        self.checks_missed, self.obstacle = 0, ""
 
     def step(self):
         addresses = [self.client.address(store) for store in self.client.cluster.running]
+        addresses = [it for it in addresses if it not in self.obstacle]
         command = [RANGEKV, "bench", "--json", "--endpoints", ",".join(self.random.sample(addresses, len(addresses))),
                    "--database", self.database, "--clients", self.clients, "--seed", self.random.randrange(1 << 60), "--warmup", "0s",
                    "--duration", f"{PIECE_SECONDS}s", "--timeout", "5s", *(["--rate", self.rate] if self.rate else []), *self.flags.split()]
         done = subprocess.run(list(map(str, command)), capture_output=True, text=True)
         if not done.stdout:
-            # A store has not answered, so no request was sent. A load that never starts fails the run by its low rate.
+            # A store has not answered, so no request was sent. The next piece leaves it out. A load that never starts fails by its low rate.
+            self.obstacle = self.obstacle + done.stderr if len(addresses) > 1 else ""
             self.client.errors["no connection"] += 1
             time.sleep(0.2)
             return
-        report = json.loads(done.stdout)
+        report, self.obstacle = json.loads(done.stdout), ""
         self.succeeded += report["succeeded"]
-        self.failed += report["failed"]
+        self.unknown += sum(error["count"] for kind, error in report["errors"].items() if kind != "CONNECT" and not self.client.is_refusal(kind))
         for kind, error in report["errors"].items():
             self.client.errors[kind] += error["count"]
             if kind.upper() not in LOST and not self.client.is_caused_by_faults(kind, error["example"]):
                 raise Failure(f"{error['count']} requests have got {kind}: {error['example']}")
 
     def expect_counted(self, what, count):
-        """`count` must have risen by one with each request. A failed request may have taken effect, or may still do so."""
+        """`count` must have risen by one with each request. A recent request of unknown outcome may have taken effect, too."""
         least, self.unacknowledged = self.succeeded + self.unacknowledged, count - self.succeeded
-        if not least <= count <= self.succeeded + self.failed:
-            raise Failure(f"{what} is {count}, expected {least} to {self.succeeded + self.failed}")
+        most = least + self.unknown - self.unknown_at_checks[0]
+        self.unknown_at_checks.append(self.unknown)
+        if not least <= count <= most:
+            raise Failure(f"{what} is {count}, expected {least} to {most}")
+
+    def expect_size(self, keys, least, most):
+        """A fault may hold expiry and eviction up, but not for several checks in a row."""
+        self.checks_missed = 0 if least <= keys <= most else self.checks_missed + 1
+        if self.checks_missed >= CHECKS_OF_GRACE:
+            raise Failure(f"{keys} keys are held, expected {least:.0f} to {most:.0f}")
 
 
 class Sessions(Traffic):
@@ -67,8 +81,7 @@ class Sessions(Traffic):
     def check(self):
         # `INFO` counts an expired key until it is removed.
         keys = int(self.client.ask("INFO", "keyspace").decode().partition(f"db{self.database}:keys=")[2].partition(",")[0] or 0)
-        if keys > 2 * self.TTL_SECONDS * self.limit:
-            raise Failure(f"{keys} keys are held, of which about {self.TTL_SECONDS * self.rate:.0f} live")
+        self.expect_size(keys, 1, 2 * self.TTL_SECONDS * self.limit)
 
 
 class Pages(Traffic):
@@ -81,20 +94,24 @@ class Pages(Traffic):
         self.client.cluster.ctl("database", "set", self.database, f"maxmemory={self.MAXMEMORY_BYTES}", "policy=allkeys-lru")
 
     def check(self):
-        if (keys := self.client.ask("DBSIZE")) * 1000 > 1.5 * self.MAXMEMORY_BYTES:
-            raise Failure(f"{keys} keys are held")
+        self.expect_size(self.client.ask("DBSIZE"), 0.25 * self.MAXMEMORY_BYTES / 1000, 1.5 * self.MAXMEMORY_BYTES / 1000)
+
+    def check_restored(self):
+        self.checks_missed = CHECKS_OF_GRACE
+        self.check()
 
 
 class Jobs(Traffic):
-    """A queue with a backlog. Each request takes a job, adds one, and counts that."""
+    """A queue with a backlog. Each request takes a job, adds one, and counts that. The light queue is the one that spans ranges."""
 
-    database, flags = 3, "-- RPOP jobs ; MULTI ; LPUSH jobs __value__ ; INCR added ; EXEC"
+    database, BACKLOG, flags = 3, 5000, "-- MULTI ; RPOP {q}jobs ; LPUSH {q}jobs __value__ ; INCR {q}added ; EXEC"
 
     def create(self):
-        self.client.ask("LPUSH", "jobs", *range(5000))
+        self.client.ask("LPUSH", "{q}jobs", *range(self.BACKLOG))
 
     def check(self):
-        self.expect_counted("the number of added jobs", int(self.client.ask("GET", "added") or 0))
+        expect("the backlog", len(self.client.ask("LRANGE", "{q}jobs", 0, -1)), self.BACKLOG)
+        self.expect_counted("the number of added jobs", int(self.client.ask("GET", "{q}added") or 0))
 
 
 class Leaderboard(Traffic):
@@ -112,7 +129,7 @@ class Leaderboard(Traffic):
 class Articles(Traffic):
     """Indexed hashes are overwritten and searched. The index has each hash once."""
 
-    database = 5
+    database, hashes = 5, 1
     flags = ("--keys 5000 --value-size 32 -- HSET article:__key__ author __other__ rank __number__ text __value__ ; "
              "FT.SEARCH articles @author:{__key__} LIMIT 0 3")
 
@@ -123,8 +140,9 @@ class Articles(Traffic):
         # A request that has timed out may still add a hash.
         least = self.client.ask("DBSIZE")
         found = self.client.ask("FT.SEARCH", "articles", "@rank:[0 +inf]", "LIMIT", 0, 0)[0]
-        if not least <= found <= self.client.ask("DBSIZE"):
-            raise Failure(f"the index has {found} of {least} hashes")
+        if not self.hashes <= least <= found <= self.client.ask("DBSIZE"):
+            raise Failure(f"the index has {found} of {least} hashes. The last check has seen {self.hashes}")
+        self.hashes = least
 
 
 class Orders(Traffic):

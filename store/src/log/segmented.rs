@@ -330,11 +330,12 @@ impl<D: LogDisk> SegmentedLog<D> {
         while let Some((_, vouched)) = pop_front_if(&mut self.vouches, |it| it.0 <= self.synced) {
             self.vouched = vouched;
         }
-        // synced-is-marked
+        // synced-is-marked. A dead segment is needed until the copies of its votes and tombstones are durable.
         let oldest = self.segments.keys().next().copied().unwrap_or(1);
+        let copied = self.doomed.as_ref().filter(|it| it.sequence <= self.synced);
         let mark = DurableLogMark {
             sequence: self.synced,
-            oldest_segment: self.dead_through().map_or(oldest, |dead| dead + 1),
+            oldest_segment: copied.map_or(oldest, |it| it.through + 1),
         };
         match self.disk.write_mark(&mark.encode()) {
             // An earlier mark is still true, and a store on a full disk must go on to free space.
@@ -359,11 +360,8 @@ impl<D: LogDisk> SegmentedLog<D> {
                 return Ok(());
             };
             self.rewrite_small(through);
-            let sequence = if self.has_staged() {
-                self.written + 1
-            } else {
-                self.written
-            };
+            // Even if nothing is staged: a sync mark of the last written record still names these segments.
+            let sequence = self.written + 1;
             self.doomed = Some(ObsoleteSegments { through, sequence });
         }
         let Some(doomed) = self
@@ -736,5 +734,36 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
 
     fn total_bytes(&self) -> u64 {
         self.segments.values().map(|segment| segment.bytes).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::disk::SimDisk;
+
+    #[test]
+    fn a_dead_segment_is_missed_until_its_tombstones_are_copied() {
+        let (disk, group) = (SimDisk::new(), RangeId(2));
+        let config = LogConfig {
+            segment_bytes: 1,
+            ..LogConfig::default()
+        };
+        let (mut log, _) = SegmentedLog::open(disk.clone(), config).unwrap();
+        let tombstone = ReplicaTombstone {
+            replica: rangekv_proto::ReplicaId(1),
+            conf_version: 1,
+        };
+        log.destroy(group, tombstone);
+        for _ in 0..6 {
+            log.set_hard_state(RangeId(3), &HardState::default());
+            log.write().unwrap();
+            log.sync().unwrap();
+            let mut harmed = disk.fork();
+            assert!(read(&mut harmed).is_ok());
+            let oldest = harmed.list().unwrap()[0];
+            harmed.remove(oldest).unwrap();
+            assert!(read(&mut harmed).map_or(true, |it| it.tombstones.contains_key(&group)));
+        }
     }
 }

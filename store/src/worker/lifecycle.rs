@@ -337,8 +337,7 @@ impl Worker {
         }
     }
 
-    /// Creates the ranges of a new cluster. They are durable before this returns, so the caller may
-    /// promise them.
+    /// Creates the ranges of a new cluster. They are durable before this returns, so the caller may promise them.
     pub(super) fn initialise(&mut self, now: ClockReading, descriptors: Vec<RangeDescriptor>) {
         let mut batch = WriteBatch::default();
         let applied = ApplyState {
@@ -359,11 +358,12 @@ impl Worker {
             new.push((id, d));
         }
         self.engine.write(&batch);
+        // A start takes a log without its descriptor, and without a split, for damage.
+        self.engine.flush();
         for (id, d) in new {
             self.start_at_initial(now, id, d, applied);
         }
         self.write_and_sync();
-        self.engine.flush();
     }
 
     fn step_snapshot(

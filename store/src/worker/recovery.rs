@@ -150,12 +150,8 @@ impl Worker {
                 self.delete_state(&descriptor);
                 continue;
             }
-            if applied.index == INITIAL_INDEX
-                && self
-                    .dormant
-                    .get(&range)
-                    .is_none_or(|l| l.truncated_index == 0)
-            {
+            let log = self.dormant.get(&range);
+            if applied.index == INITIAL_INDEX && log.is_none_or(|it| it.truncated_index == 0) {
                 self.start_at_initial(now, id, descriptor, applied);
                 continue;
             }
@@ -168,10 +164,8 @@ impl Worker {
             self.insert(now, range, id, log, applied, Some(descriptor));
             if is_anew {
                 // It may acknowledge the applied index without any further write.
-                self.replicas
-                    .get_mut(&range)
-                    .expect("just inserted")
-                    .sync_before_speaking();
+                let replica = self.replicas.get_mut(&range).expect("just inserted");
+                replica.sync_before_speaking();
             }
         }
         latest_ms

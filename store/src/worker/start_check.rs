@@ -9,6 +9,7 @@
 use crate::bugs::{self, Bug};
 use crate::log::{RecoveredGroupLog, RecoveredLog};
 use crate::meta::{self, ApplyState};
+use crate::payload::{self, EntryPayload};
 use rangekv_model::eval::View;
 use rangekv_proto::{RangeId, INITIAL_INDEX};
 use std::collections::BTreeSet;
@@ -90,11 +91,20 @@ pub fn check_start(state: &dyn View, log: &RecoveredLog) -> Result<(), StartErro
         }
     }
     // Without a descriptor, a range is uninitialised, or waits for its split to be applied again.
-    let mut unknown = log.groups.iter().filter(|(id, _)| !known.contains(id));
-    match unknown.find(|(_, log)| log.truncated_index > INITIAL_INDEX) {
-        Some((range, _)) => Err(StartError::OldState(format!("all of range {range}"))),
-        None => Ok(()),
+    for (range, own) in log.groups.iter().filter(|(id, _)| !known.contains(id)) {
+        let start = own.truncated_index;
+        if start > INITIAL_INDEX || start == INITIAL_INDEX && !has_split(log, *range) {
+            return Err(StartError::OldState(format!("all of range {range}")));
+        }
     }
+    Ok(())
+}
+
+/// Whether the log has the split that makes `range`. A replica that began with a snapshot has none, even at the initial index.
+fn has_split(log: &RecoveredLog, range: RangeId) -> bool {
+    let entries = log.groups.values().flat_map(|it| &it.entries);
+    let mut payloads = entries.filter_map(|it| payload::decode(it.data.to_vec().into()).ok());
+    payloads.any(|it| matches!(it, EntryPayload::Split(split) if split.new_range == range.0))
 }
 
 fn check_replica(
@@ -122,4 +132,52 @@ fn check_replica(
         });
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::{mem::MemEngine, StateEngine, WriteBatch};
+    use raft::eraftpb::Entry;
+    use rangekv_proto::internal::admin_command::Split;
+    use rangekv_proto::{RangeDescriptor, ReplicaId};
+
+    #[test]
+    fn a_replica_without_state_needs_its_split() {
+        let (state, mut batch) = (MemEngine::new(), WriteBatch::default());
+        let parent = RangeDescriptor {
+            id: RangeId(2),
+            start: Default::default(),
+            end: Default::default(),
+            epoch: Default::default(),
+            replicas: Vec::new(),
+        };
+        let applied = ApplyState {
+            index: INITIAL_INDEX,
+            ..ApplyState::default()
+        };
+        meta::put_descriptor(&mut batch, ReplicaId(1), &parent);
+        batch.put(meta::applied_key(parent.id), applied.encode());
+        batch.put(meta::log_key(), vec![0u8; 8]);
+        state.write(&batch);
+
+        let (mut log, mut initial) = (RecoveredLog::default(), RecoveredGroupLog::default());
+        log.groups.insert(STORE_GROUP, initial.clone());
+        (initial.truncated_index, initial.hard_state.term) = (INITIAL_INDEX, 5);
+        log.groups.insert(RangeId(3), initial.clone());
+        let refusal = check_start(&state, &log).unwrap_err().to_string();
+        assert!(refusal.contains("all of range 3"), "{refusal}");
+
+        let split = Split {
+            new_range: 3,
+            ..Split::default()
+        };
+        initial.entries.push(Entry {
+            index: INITIAL_INDEX + 1,
+            data: payload::encode_split(&split).into(),
+            ..Entry::default()
+        });
+        log.groups.insert(parent.id, initial);
+        check_start(&state, &log).unwrap();
+    }
 }

@@ -57,6 +57,10 @@ fn two_of_five_are_left() {
         written += 1;
     }
     assert_eq!(written, KEYS);
+    // The stores are killed before they flush this split.
+    until("a split", || {
+        ask(&cluster, &["range", "split", "--slot", "1000"])
+    });
     // Wait until every write has reached every store, so that the survivors have them all.
     until("nobody lags", || lagging(&cluster));
     refused(
@@ -74,7 +78,17 @@ fn two_of_five_are_left() {
     let survey_of = |n: usize| root.join(format!("n{n}.json"));
     let plan = root.join("plan.json");
     for n in [1, 2] {
-        let survey = recover(&[&"survey", &"--data-dir", &cluster.nodes[n - 1].data_dir]);
+        let node = &mut cluster.nodes[n - 1];
+        let survey = until("the split is saved", || {
+            let survey = recover(&[&"survey", &"--data-dir", &node.data_dir]);
+            if !text(&survey).contains("has not saved the split") {
+                return Ok(survey);
+            }
+            node.start();
+            node.wait_until_listening();
+            node.stop();
+            Err(text(&survey))
+        });
         std::fs::write(survey_of(n), &survey.stdout).unwrap();
         done(survey);
     }

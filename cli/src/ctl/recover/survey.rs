@@ -1,6 +1,7 @@
 //! Records the contents of a stopped store's data directory.
 
 use anyhow::Context;
+use prost::Message as _;
 use rangekv_model::eval::View;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::{witness, DataDir, Identity};
@@ -39,26 +40,20 @@ pub struct StoppedStore {
 impl StoppedStore {
     /// Opens a data directory that no process uses.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
-        anyhow::ensure!(path.is_dir(), "{} is no directory", path.display());
+        let shown = path.display();
+        anyhow::ensure!(path.is_dir(), "{shown} is no directory");
         anyhow::ensure!(
             path.join("IDENTITY").exists(),
-            "{} is not the data directory of a store that had a place in a cluster",
-            path.display()
+            "{shown} is not the data directory of a store that had a place in a cluster"
         );
         let data = DataDir::open(path)?;
         let identity = data.identity().cloned().context("it has no identity")?;
         if let Some(why) = witness::read_verdict(&*data.files, data.incarnation())? {
-            anyhow::bail!(
-                "{} is shut out and does not start again, so it counts as lost: {why}. The runbook `store-shut-out` has more",
-                path.display()
-            );
+            anyhow::bail!("{shown} is shut out and does not start again, so it counts as lost: {why}. The runbook `store-shut-out` has more");
         }
-        let initial = data.initial_ranges()?;
-        anyhow::ensure!(
-            initial.is_empty(),
-            "{} has never run: its first ranges are not made yet",
-            identity.name
-        );
+        if !data.initial_ranges()?.is_empty() {
+            anyhow::bail!("{shown} has never run: its first ranges are not made yet");
+        }
         data.check_state(&inspect(&data.state(), &data.log())?)?;
         let engine = RocksEngine::open(&data.state(), &RocksConfig::default())?;
         let (log, mut recovered) =
@@ -75,6 +70,13 @@ impl StoppedStore {
             let survivor =
                 SurvivingReplica::new((id, identity.store_id()), descriptor, applied, merging, log);
             survivors.insert(range, survivor);
+        }
+        // A plan can't see such a range, and might end the only log that can make it again.
+        for (range, log) in recovered.groups {
+            anyhow::ensure!(
+                log.truncated_index == 0 || engine.get(&meta::merged_key(range)).is_some(),
+                "{shown} has not saved the split that made range {range}: start it, stop it with SIGTERM, and survey it again"
+            );
         }
         Ok(StoppedStore {
             data,
@@ -121,10 +123,8 @@ impl StoppedStore {
         ids.into_iter().max().unwrap_or(0)
     }
 
-    /// The registered stores, as far as this store has applied them. Empty if it holds no replica
-    /// of range 1.
+    /// The registered stores, as far as this store has applied them. Empty if it holds no replica of range 1.
     pub fn registered(&self) -> Vec<StoreRecord> {
-        use prost::Message as _;
         let mut records = Vec::new();
         self.engine
             .scan(keys::STORES, keys::STORES_END, &mut |_, value| {

@@ -243,14 +243,15 @@ def full_target():
     subprocess.run("mount -t tmpfs -o size=24m tmpfs full".split(), check=True)
     cluster = backed("full", size=1)
 
-    def fill():
-        cluster.redis().set("value", os.urandom(1 << 20))
-        return "space" in (cluster.backup()["trouble"] or "")
-    for _ in range(14):
-        fill()
+    def write(mib):
+        for _ in range(mib):
+            cluster.redis().set("value", os.urandom(1 << 20))
+    write(14)
     cluster.wait_for_point()
     cluster.ask("backup create")
-    until("the target is full", fill)
+    # These writes fit only when the first ones are gone. The backup stores all of them, however late.
+    write(12)
+    until("the target is full", lambda: "space" in (cluster.backup()["trouble"] or ""))
     cluster.nodes[0].kill()
     cluster.start(cluster.nodes[0], "--backup-keep 1s")
     began = time.monotonic()

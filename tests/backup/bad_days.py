@@ -213,6 +213,7 @@ def clone():
 
     for _ in range(2):
         twin.start(["--id", node.name, *cluster.flags])
+        until("the clone has its own network", lambda: not os.path.samefile(f"/proc/{twin.process.pid}/ns/net", "/proc/self/ns/net"))
         until("the clone takes writes", lambda: ask_twin(f"bench --endpoints {twin.address('Redis')} --requests 100"))
         until("the clone is shut out", lambda: "is a clone" in ask_twin(f"ctl --endpoints {twin.address()} status"))
         twin.kill()

@@ -485,7 +485,9 @@ impl Cluster {
             "connection {c} sends {}",
             args.join(&b' ').escape_ascii()
         );
-        let deadline = self.answer_time_max();
+        // A transaction whose ranges have answered a step is at work, and waits longer for its next one.
+        let has_steps = matches!(what, Expected::CrossRange(_));
+        let deadline = self.answer_time_max() + Time::from(has_steps) * self.at_work_time();
         // Nothing overtakes a transaction over several ranges.
         let cross_range = ["EXEC", "MGET", "MSET", "DEL", "EXISTS", "RENAME"];
         let is_cross_range = cross_range.iter().any(|name| args[0] == name.as_bytes());
@@ -534,11 +536,15 @@ impl Cluster {
 
     /// Extends the deadlines of connection `c`, because a store has said that it is working on one of its commands, or has a full queue.
     pub(crate) fn give_more_time(&mut self, c: usize) {
-        let at_work = self.frontend_config.policy.at_work_ms * MS * 5 / 4;
-        let late_at = self.schedule.now() + at_work + self.answer_time_max();
+        let late_at = self.schedule.now() + self.at_work_time() + self.answer_time_max();
         for owed in &mut self.connections[c].owed {
             owed.late_at = owed.late_at.max(late_at);
         }
+    }
+
+    /// How long a sign of progress puts a deadline off, by a clock that may be slow.
+    fn at_work_time(&self) -> Time {
+        self.frontend_config.policy.at_work_ms * MS * 5 / 4
     }
 
     /// Time limit for the reply to a command that the store has received.

@@ -6,7 +6,7 @@
 //! - one-slow-store: at most one store is slow at a time. Its leaders need the others.
 //! - slow-for-a-while: a store becomes slow after [`SLOW_FOR_MS`], and stops being so when it has been well for
 //!   `slow-store-well-after`. Well is less than half of what is slow. If it becomes slow again soon, it must be well for
-//!   twice as long the next time: perhaps it is only well while it leads no data.
+//!   twice as long the next time: perhaps it is only well while it leads no data. Time in which a suspect is stuck or silent counts as slow.
 //!
 //! Stores measure themselves ([`store_latency`](crate::store_latency)), and that needs no leader of any range. So the leader of range 1
 //! finds itself slow as it does others. Its successor learns from the store's next heartbeat what was found.
@@ -126,10 +126,11 @@ impl SlowStoreDetector {
         let lost = |store| stores.iter().all(|s| s.id != store || s.lost);
         self.slow = self.slow.take().filter(|slow| !lost(slow.store));
         self.look_again(now_ms, &paces);
-        let findings = paces.keys().map(|s| (*s, compare(*s, &paces, 1)));
-        let findings: BTreeMap<StoreId, SlownessFinding> = findings.collect();
-        self.suspects
-            .retain(|store, _| findings.get(store).is_some_and(|f| f.percent >= WELL));
+        let findings = BTreeMap::from_iter(paces.keys().map(|s| (*s, compare(*s, &paces, 1))));
+        // A very slow disk makes its store stuck or silent now and then, which is no sign of being well.
+        let is_away = |id| stores.iter().any(|s| s.id == id && !s.live && !s.lost);
+        let is_unwell = |id| findings.get(&id).is_some_and(|f| f.percent >= WELL);
+        self.suspects.retain(|id, _| is_away(*id) || is_unwell(*id));
         for (store, _) in findings.iter().filter(|(_, f)| f.percent >= SLOW) {
             self.suspects.entry(*store).or_insert(now_ms);
         }
@@ -142,10 +143,10 @@ impl SlowStoreDetector {
 
     /// Lets the slow store lead again if it has been well for long enough.
     fn look_again(&mut self, now_ms: u64, paces: &StoreLatencies<'_>) {
-        let heard = |slow: &&mut SlowStore| paces.contains_key(&slow.store);
-        let Some(slow) = self.slow.as_mut().filter(heard) else {
-            return;
-        };
+        let Some(slow) = &mut self.slow else { return };
+        if !paces.contains_key(&slow.store) {
+            return slow.well_since_ms = None;
+        }
         // It tries its disk when nothing is written, and the others don't.
         let finding = compare(slow.store, paces, 0);
         if finding.percent >= WELL {
@@ -210,8 +211,7 @@ fn compare(store: StoreId, paces: &StoreLatencies<'_>, others_min: usize) -> Slo
         let why = format!("{} {}, elsewhere {}", kind.what, ms(own), ms(typical));
         (own * 100 / kind.floor_us.max(TIMES * typical), why)
     });
-    let worst = by_kind.max_by_key(|(percent, _)| *percent);
-    let (percent, why) = worst.expect("several kinds");
+    let (percent, why) = by_kind.max_by_key(|it| it.0).expect("several kinds");
     SlownessFinding { percent, why }
 }
 

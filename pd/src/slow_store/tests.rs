@@ -187,6 +187,44 @@ fn a_slow_store_that_falls_silent_makes_way_for_another_one() {
 }
 
 #[test]
+fn a_slow_store_that_is_stuck_now_and_then_is_found() {
+    let mut cluster = Cluster::new(3);
+    cluster.set(2, 300 * MS, 80);
+    assert_eq!(cluster.run(2), [0, 0]);
+    cluster.silent.push(2);
+    assert_eq!(cluster.run(2), [0, 0]);
+    cluster.silent.clear();
+    assert_eq!(cluster.run(1), [2]);
+}
+
+#[test]
+fn a_slow_store_is_not_well_while_it_is_stuck() {
+    let mut cluster = Cluster::new(3);
+    cluster.set(2, 300 * MS, 80);
+    cluster.run(4);
+    cluster.set(2, 2 * MS, 80);
+    cluster.run(1);
+    cluster.silent.push(2);
+    cluster.run(60);
+    cluster.silent.clear();
+    assert_eq!(cluster.run(31)[29..], [2, 0]);
+}
+
+#[test]
+fn a_suspect_that_comes_back_well_begins_anew() {
+    let mut cluster = Cluster::new(3);
+    cluster.set(2, 300 * MS, 80);
+    cluster.run(2);
+    cluster.silent.push(2);
+    cluster.run(60);
+    cluster.silent.clear();
+    cluster.set(2, 2 * MS, 80);
+    assert_eq!(cluster.run(1), [0]);
+    cluster.set(2, 300 * MS, 80);
+    assert_eq!(cluster.run(4), [0, 0, 0, 2]);
+}
+
+#[test]
 fn a_second_slow_store_is_next() {
     let mut cluster = Cluster::new(5);
     cluster.set(2, 300 * MS, 80);

@@ -97,16 +97,18 @@ pub fn reshape_in_health(seed: u64) -> Result<Time, String> {
         .classes
         .extend([Class::Placement, Class::Split, Class::Transfer]);
     (faults.split_every, faults.transfer_every) = (SEC, 300 * MS);
+    faults.duration = 60 * SEC;
     (faults.stores, faults.sync_mean, faults.calm) = (3, MS / 2, 4 * SEC);
     let mut cluster = Cluster::with_workload(seed, faults, Workload::even(8, 2, 120 * MS), false)?;
     cluster.run_until(4 * SEC)?;
-    for node in (0..3).cycle().take(250) {
+    for (checks, node) in (0..3).cycle().enumerate().take(1_000) {
         cluster.expect_checks(node, &["no-backup"])?;
+        // The times of splits are random, so the first may be late.
+        if checks >= 250 && cluster.counts.transfers > 0 && cluster.counts.splits > 0 {
+            return Ok(cluster.schedule.now());
+        }
     }
-    if cluster.counts.transfers == 0 || cluster.counts.splits == 0 {
-        return Err(format!("too little has changed: {:?}", cluster.counts));
-    }
-    Ok(cluster.schedule.now())
+    Err(format!("too little has changed: {:?}", cluster.counts))
 }
 
 /// A cluster at rest, whose clients stay with their stores.

@@ -34,7 +34,7 @@ class Traffic(Workload):
         # `unknown` counts the failed requests that may take effect, and `unacknowledged` those that are known to have done so.
         self.succeeded = self.unknown = self.unacknowledged = 0
         self.unknown_at_checks = collections.deque([0], maxlen=CHECKS_OF_GRACE)
-        self.checks_missed, self.obstacle = 0, ""
+        self.checks_missed, self.obstacle, self.is_restored = 0, "", False
 
     def step(self):
         addresses = [self.client.address(store) for store in self.client.cluster.running]
@@ -66,10 +66,14 @@ class Traffic(Workload):
             raise Failure(f"{what} is {count}, expected {least} to {most}")
 
     def expect_size(self, keys, least, most):
-        """A fault may hold expiry and eviction up, but not for several checks in a row."""
+        """A fault may hold expiry and eviction up, but not for several checks in a row. A restored cluster is checked only once."""
         self.checks_missed = 0 if least <= keys <= most else self.checks_missed + 1
-        if self.checks_missed >= CHECKS_OF_GRACE:
+        if self.checks_missed >= (1 if self.is_restored else CHECKS_OF_GRACE):
             raise Failure(f"{keys} keys are held, expected {least:.0f} to {most:.0f}")
+
+    def check_restored(self):
+        self.is_restored = True
+        self.check()
 
 
 class Sessions(Traffic):
@@ -81,7 +85,8 @@ class Sessions(Traffic):
     def check(self):
         # `INFO` counts an expired key until it is removed.
         keys = int(self.client.ask("INFO", "keyspace").decode().partition(f"db{self.database}:keys=")[2].partition(",")[0] or 0)
-        self.expect_size(keys, 1, 2 * self.TTL_SECONDS * self.limit)
+        # All of them may expire before a restore has ended.
+        self.expect_size(keys, 0 if self.is_restored else 1, 2 * self.TTL_SECONDS * self.limit)
 
 
 class Pages(Traffic):
@@ -95,10 +100,6 @@ class Pages(Traffic):
 
     def check(self):
         self.expect_size(self.client.ask("DBSIZE"), 0.25 * self.MAXMEMORY_BYTES / 1000, 1.5 * self.MAXMEMORY_BYTES / 1000)
-
-    def check_restored(self):
-        self.checks_missed = CHECKS_OF_GRACE
-        self.check()
 
 
 class Jobs(Traffic):

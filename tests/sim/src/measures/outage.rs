@@ -100,6 +100,8 @@ pub fn reshape_in_health(seed: u64) -> Result<Time, String> {
     faults.duration = 60 * SEC;
     (faults.stores, faults.sync_mean, faults.calm) = (3, MS / 2, 4 * SEC);
     let mut cluster = Cluster::with_workload(seed, faults, Workload::even(8, 2, 120 * MS), false)?;
+    // The smallest limit that can be drawn allows no split.
+    cluster.admin.ranges_max += 2;
     cluster.run_until(4 * SEC)?;
     for (checks, node) in (0..3).cycle().enumerate().take(1_000) {
         cluster.expect_checks(node, &["no-backup"])?;

@@ -90,11 +90,9 @@ class Redis(Client):
         except resp.Error as error:
             raise ConnectionRefusedError(f"SELECT: {error}") from error
 
-    def is_caused_by_faults(self, _, text):
-        return text.startswith(tuple(self.OUTCOMES))
-
-    def is_refusal(self, kind):
-        return self.OUTCOMES.get(kind) is Refused
+    def outcome(self, _, text):
+        """Refused or Ambiguous. None for an error that no fault may cause."""
+        return next((outcome for start, outcome in self.OUTCOMES.items() if text.startswith(start)), None)
 
     def disconnect(self):
         self.connection.socket.close()
@@ -118,18 +116,15 @@ class Redis(Client):
 class Dynamo(Client):
     """It speaks DynamoDB's JSON itself, since an SDK would take more processor time than the stores."""
 
-    REFUSALS = {"ThrottlingException", "ProvisionedThroughputExceededException", "TransactionConflictException"}
-    SERVER_ERRORS = {"InternalServerError", "ServiceUnavailableException"}
+    OUTCOMES = {"ThrottlingException": Refused, "ProvisionedThroughputExceededException": Refused, "TransactionConflictException": Refused,
+                "InternalServerError": Ambiguous, "ServiceUnavailableException": Ambiguous}
     STREAM_OPERATIONS = {"DescribeStream", "GetShardIterator", "GetRecords"}
 
     def address(self, store):
         return store.dynamo
 
-    def is_caused_by_faults(self, kind, _):
-        return kind in self.REFUSALS | self.SERVER_ERRORS
-
-    def is_refusal(self, kind):
-        return kind in self.REFUSALS
+    def outcome(self, kind, _):
+        return self.OUTCOMES.get(kind)
 
     def connect(self, store):
         connection = http.client.HTTPConnection(self.address(store), timeout=resp.TIMEOUT)
@@ -151,9 +146,9 @@ class Dynamo(Client):
         kind = answer["__type"].rpartition("#")[2]
         if kind == "ConditionalCheckFailedException":
             return None
-        if not self.is_caused_by_faults(kind, answer):
+        if kind not in self.OUTCOMES:
             raise Failure(f"{operation}: {answer}")
-        raise self.counted(Refused if kind in self.REFUSALS else Ambiguous, kind, answer)
+        raise self.counted(self.OUTCOMES[kind], kind, answer)
 
     def create_table(self, parameters):
         """Returns the table's description, once it is active."""

@@ -12,14 +12,14 @@ import subprocess
 import time
 
 from applications import Workload, expect
-from clients import Dynamo, Redis
+from clients import Ambiguous, Dynamo, Redis, Refused
 from lab import RANGEKV, Failure
 
 PIECE_SECONDS, MIB = 10, 1 << 20
 # The effects of a fault end within so many checks.
 CHECKS_OF_GRACE = 3
 # The kinds of errors that `rangekv bench` itself reports.
-LOST = {"CONNECT", "CONNECTION", "TIMEOUT"}
+BENCH_OUTCOMES = {"CONNECT": Refused, "CONNECTION": Ambiguous, "TIMEOUT": Ambiguous}
 
 
 class Traffic(Workload):
@@ -51,11 +51,12 @@ class Traffic(Workload):
             return
         report, self.obstacle = json.loads(done.stdout), ""
         self.succeeded += report["succeeded"]
-        self.unknown += sum(error["count"] for kind, error in report["errors"].items() if kind != "CONNECT" and not self.client.is_refusal(kind))
         for kind, error in report["errors"].items():
             self.client.errors[kind] += error["count"]
-            if kind.upper() not in LOST and not self.client.is_caused_by_faults(kind, error["example"]):
+            if not (outcome := BENCH_OUTCOMES.get(kind.upper()) or self.client.outcome(kind, error["example"])):
                 raise Failure(f"{error['count']} requests have got {kind}: {error['example']}")
+            if outcome is Ambiguous:
+                self.unknown += error["count"]
 
     def expect_counted(self, what, count):
         """`count` must have risen by one with each request. A recent request of unknown outcome may have taken effect, too."""

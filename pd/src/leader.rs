@@ -5,6 +5,7 @@
 //!
 //! - A store that is not registered, was removed, or runs on another data directory than the
 //!   registered one gets an error. Its heartbeat changes nothing.
+//! - A heartbeat may be overtaken by later ones of its store. What they have said of a range then stands.
 //! - Nothing is scheduled until a majority of the registered stores has reported every range that
 //!   it leads. Before that, ranges would seem to have no leader although they have one.
 //! - A scheduler's proposal becomes an operator. Its steps are sent one at a time to the store that
@@ -98,7 +99,9 @@ pub struct StoreStatus {
 pub struct RangeStatus {
     /// Whether the known leader still reports that it leads the range.
     pub led: bool,
-    /// When it last ceased to report that; 0 = it has not.
+    /// The uptime of the leader's process when it sent this report. Only one process leads in a term, so that orders its reports.
+    pub sent_ms: u64,
+    /// When it last ceased to report that it leads; 0 = it has not.
     pub unled_ms: u64,
     /// Approximate size.
     pub size_bytes: u64,
@@ -348,12 +351,10 @@ impl DriverLeaderState {
     /// The cluster as the schedulers see it.
     pub fn view(&self, now_ms: u64, state: &PlacementState) -> ClusterView {
         let config = Config::of(state);
-        let ranges = self.routes.iter();
+        let range_view = |route| self.range_view(now_ms, route, &config);
         let mut view = ClusterView {
             stores: self.store_views(now_ms, state, &config),
-            ranges: ranges
-                .map(|route| self.range_view(now_ms, route, &config))
-                .collect(),
+            ranges: self.routes.iter().map(range_view).collect(),
             config,
             is_partial: !self.knows_all_ranges(state),
         };
@@ -523,7 +524,7 @@ impl DriverLeaderState {
             self.idle = None;
         }
         for report in &heartbeat.ranges {
-            self.receive_report(now_ms, store, report, config);
+            self.receive_report(now_ms, heartbeat, report, config);
         }
         for outcome in &heartbeat.outcomes {
             let id = OperatorId(outcome.operator);
@@ -532,10 +533,14 @@ impl DriverLeaderState {
         if heartbeat.full {
             let led = heartbeat.ranges.iter().flat_map(|r| &r.range);
             let led = BTreeSet::from_iter(led.map(|range| range.id));
+            // After a restart the uptime is lower too, but then the sender has not heard of this term.
+            let (sent_ms, knows_term) = (heartbeat.uptime_ms, heartbeat.routes_term == self.term);
             for (id, status) in &mut self.ranges {
                 let leader = self.routes.get(*id).and_then(|r| r.leader);
-                if status.led && leader.is_some_and(|l| l.store == store) && !led.contains(&id.0) {
+                let was_led = status.led && leader.is_some_and(|l| l.store == store);
+                if was_led && !led.contains(&id.0) && !(knows_term && sent_ms < status.sent_ms) {
                     (status.led, status.unled_ms) = (false, now_ms);
+                    status.sent_ms = status.sent_ms.max(sent_ms);
                 }
             }
         }
@@ -544,22 +549,19 @@ impl DriverLeaderState {
     fn receive_report(
         &mut self,
         now_ms: u64,
-        store: StoreId,
+        heartbeat: &Heartbeat,
         report: &RangeReport,
         config: &Config,
     ) {
         let Some(range) = report.range.as_ref().map(RangeDescriptor::from) else {
             return;
         };
-        // Accept a report only from the leader itself, and only if the store has a replica of the
-        // range.
+        // Accept a report only from the leader itself, and only if its store has a replica of the range.
+        let (store, term) = (StoreId(heartbeat.store), report.term);
         if StoreId(report.leader_store) != store || range.replica_on(store).is_none() {
             return;
         }
-        let hint = LeaderHint {
-            store,
-            term: report.term,
-        };
+        let hint = LeaderHint { store, term };
         let version = |routes: &ReportedRoutes| routes.get(range.id).map(|r| r.range.epoch.version);
         let before = version(&self.routes);
         let led_before = self.routes.get(range.id).and_then(|r| r.leader);
@@ -571,18 +573,15 @@ impl DriverLeaderState {
             self.held.remove(&gone);
             self.operators.range_gone(now_ms, gone);
         }
-        // Ignore load and lag from a leader that has been replaced.
-        if self.routes.get(range.id).and_then(|route| route.leader) == Some(hint) {
-            let known = self.ranges.get(&range.id);
+        // Ignore load and lag from a leader that has been replaced, or that has sent a later report.
+        let (known, sent_ms) = (self.ranges.get(&range.id), heartbeat.uptime_ms);
+        let is_overtaken = led_before == Some(hint) && known.is_some_and(|s| sent_ms < s.sent_ms);
+        if self.routes.get(range.id).and_then(|route| route.leader) == Some(hint) && !is_overtaken {
             let busy = report.is_burden || report.reads + report.writes >= config.range_split_qps;
             let busy = busy && report.divided_percent <= DIVIDED_PERCENT_MAX;
             let hot_since_ms = known.and_then(|s| s.hot_since_ms).unwrap_or(now_ms);
             let lagging_since_ms = known.and_then(|s| s.lagging_since_ms).unwrap_or(now_ms);
-            let reshaped_ms = if before == version(&self.routes) {
-                known.map_or(now_ms, |s| s.reshaped_ms)
-            } else {
-                now_ms
-            };
+            let same_bounds = known.filter(|_| before == version(&self.routes));
             let is_split = before != version(&self.routes) && absorbed_needed_ms.is_none();
             let is_needed = is_split || self.is_loaded(store, report.reads + report.writes, config);
             let needed_ms = known.filter(|_| !is_needed).map_or(now_ms, |s| s.needed_ms);
@@ -596,6 +595,7 @@ impl DriverLeaderState {
                 needed_ms: needed_ms.max(absorbed_needed_ms.unwrap_or(0)),
                 handed_over,
                 led: true,
+                sent_ms,
                 unled_ms: 0,
                 lagging_since_ms: (!report.lagging.is_empty()).then_some(lagging_since_ms),
                 size_bytes: report.size_bytes,
@@ -607,7 +607,7 @@ impl DriverLeaderState {
                 load_key: report.load_key.clone(),
                 divided_percent: report.divided_percent,
                 transactions: report.transactions.unwrap_or_default(),
-                reshaped_ms,
+                reshaped_ms: same_bounds.map_or(now_ms, |s| s.reshaped_ms),
                 hot_since_ms: busy.then_some(hot_since_ms),
             };
             self.ranges.insert(range.id, status);

@@ -435,6 +435,46 @@ fn a_range_that_its_leader_no_longer_reports_is_left_alone() {
     assert_eq!(led(&leader), [Some(3), Some(1)]);
 }
 
+/// `heartbeat`, of a process that has run for `uptime_ms` and has heard from the placement driver's leader of term 7.
+fn sent_at(uptime_ms: u64, heartbeat: Heartbeat) -> Heartbeat {
+    Heartbeat {
+        uptime_ms,
+        routes_term: 7,
+        ..heartbeat
+    }
+}
+
+#[test]
+fn a_heartbeat_that_was_overtaken_changes_no_range() {
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
+    let mut hear = |uptime_ms, heartbeat| {
+        leader.heartbeat(0, 7, &sent_at(uptime_ms, heartbeat), &state);
+        let status = leader.range(RangeId(2)).unwrap();
+        (status.led, status.lagging.len())
+    };
+    assert_eq!(hear(500, with_laggards(&[])), (true, 0));
+    assert_eq!(hear(300, with_laggards(&[2])), (true, 0));
+    assert_eq!(hear(400, full(1, 6, &[])), (true, 0));
+    assert_eq!(hear(700, with_laggards(&[2])), (true, 1));
+    assert_eq!(hear(600, with_laggards(&[])), (true, 1));
+    assert_eq!(hear(900, full(1, 6, &[])), (false, 1));
+    assert_eq!(hear(800, with_laggards(&[])), (false, 1));
+}
+
+#[test]
+fn the_low_uptime_of_a_restarted_or_another_store_is_not_taken_for_a_late_heartbeat() {
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
+    let mut is_led_after = |heartbeat| {
+        leader.heartbeat(0, 7, &heartbeat, &state);
+        leader.range(RangeId(2)).unwrap().led
+    };
+    assert!(is_led_after(sent_at(9_000, full(1, 6, &[2]))));
+    assert!(!is_led_after(full(1, 6, &[])));
+    assert!(is_led_after(sent_at(500, full(1, 7, &[2]))));
+    assert!(!is_led_after(sent_at(600, full(1, 7, &[]))));
+    assert!(is_led_after(sent_at(100, full(2, 8, &[2]))));
+}
+
 #[test]
 fn reports_of_others_and_without_a_range_are_ignored() {
     let (mut leader, state) = (DriverLeaderState::default(), state(5));

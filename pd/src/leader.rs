@@ -73,6 +73,9 @@ const IDLE_ROUND_MS: u64 = 10_000;
 /// A leader averages the load of a range over this time. Its report takes up to two heartbeats more.
 const MEASURED_MS: u64 = 2_000;
 
+/// A heartbeat that is older than a store's last report by this much is taken for one of a new process.
+const OVERTAKEN_MS_MAX: u64 = 10_000;
+
 /// For this long after a manual change of a range, the schedulers only repair it.
 pub const HELD_MS: u64 = 10 * 60_000;
 
@@ -99,7 +102,7 @@ pub struct StoreStatus {
 pub struct RangeStatus {
     /// Whether the known leader still reports that it leads the range.
     pub led: bool,
-    /// The uptime of the leader's process when it sent this report. Only one process leads in a term, so that orders its reports.
+    /// The uptime of the leader's process when it sent this report.
     pub sent_ms: u64,
     /// When it last ceased to report that it leads; 0 = it has not.
     pub unled_ms: u64,
@@ -453,9 +456,8 @@ impl DriverLeaderState {
         let moved = self.operators.leader_moved(id);
         let moved = moved.filter(|(ms, _)| since(*ms) < config.leader_transfer_cooldown_ms);
         let (reads, writes) = status.rates(now_ms, config);
-        let is_loaded = route
-            .leader
-            .is_some_and(|l| self.is_loaded(l.store, reads + writes, config));
+        let leads_load = |l: LeaderHint| self.is_loaded(l.store, reads + writes, config);
+        let is_loaded = route.leader.is_some_and(leads_load);
         let hot_ms = if self.undo.is_trying() { 0 } else { HOT_MS };
         let replicas = &route.range.replicas;
         let stores = replicas.iter().map(|r| r.store);
@@ -533,14 +535,12 @@ impl DriverLeaderState {
         if heartbeat.full {
             let led = heartbeat.ranges.iter().flat_map(|r| &r.range);
             let led = BTreeSet::from_iter(led.map(|range| range.id));
-            // After a restart the uptime is lower too, but then the sender has not heard of this term.
-            let (sent_ms, knows_term) = (heartbeat.uptime_ms, heartbeat.routes_term == self.term);
             for (id, status) in &mut self.ranges {
                 let leader = self.routes.get(*id).and_then(|r| r.leader);
                 let was_led = status.led && leader.is_some_and(|l| l.store == store);
-                if was_led && !led.contains(&id.0) && !(knows_term && sent_ms < status.sent_ms) {
+                if was_led && !led.contains(&id.0) && !status.is_newer_than(heartbeat) {
                     (status.led, status.unled_ms) = (false, now_ms);
-                    status.sent_ms = status.sent_ms.max(sent_ms);
+                    status.sent_ms = heartbeat.uptime_ms;
                 }
             }
         }
@@ -574,9 +574,9 @@ impl DriverLeaderState {
             self.operators.range_gone(now_ms, gone);
         }
         // Ignore load and lag from a leader that has been replaced, or that has sent a later report.
-        let (known, sent_ms) = (self.ranges.get(&range.id), heartbeat.uptime_ms);
-        let is_overtaken = led_before == Some(hint) && known.is_some_and(|s| sent_ms < s.sent_ms);
-        if self.routes.get(range.id).and_then(|route| route.leader) == Some(hint) && !is_overtaken {
+        let known = self.ranges.get(&range.id);
+        let is_late = led_before == Some(hint) && known.is_some_and(|s| s.is_newer_than(heartbeat));
+        if self.routes.get(range.id).and_then(|route| route.leader) == Some(hint) && !is_late {
             let busy = report.is_burden || report.reads + report.writes >= config.range_split_qps;
             let busy = busy && report.divided_percent <= DIVIDED_PERCENT_MAX;
             let hot_since_ms = known.and_then(|s| s.hot_since_ms).unwrap_or(now_ms);
@@ -595,7 +595,7 @@ impl DriverLeaderState {
                 needed_ms: needed_ms.max(absorbed_needed_ms.unwrap_or(0)),
                 handed_over,
                 led: true,
-                sent_ms,
+                sent_ms: heartbeat.uptime_ms,
                 unled_ms: 0,
                 lagging_since_ms: (!report.lagging.is_empty()).then_some(lagging_since_ms),
                 size_bytes: report.size_bytes,
@@ -802,12 +802,10 @@ impl DriverLeaderState {
         };
         let newer = |r: ReplicaReport| {
             let range = &self.routes.get(RangeId(r.range))?.range;
-            let gone = range.epoch.conf_version > r.conf_version
-                && range.replicas.iter().all(|m| m.id.0 != r.replica);
-            gone.then_some(ReplicaReport {
-                conf_version: range.epoch.conf_version,
-                ..r
-            })
+            let conf_version = range.epoch.conf_version;
+            let is_missing = range.replicas.iter().all(|m| m.id.0 != r.replica);
+            let gone = is_missing && conf_version > r.conf_version;
+            gone.then_some(ReplicaReport { conf_version, ..r })
         };
         let leaders = heartbeat.ranges.iter().filter_map(leader);
         let all = leaders.chain(heartbeat.replicas.iter().copied());
@@ -842,6 +840,12 @@ fn is_measured(since_ms: u64, config: &Config) -> bool {
 }
 
 impl RangeStatus {
+    /// Whether the store has sent this after `heartbeat`. A restart lowers the uptime too, but then no term is known at first.
+    fn is_newer_than(&self, heartbeat: &Heartbeat) -> bool {
+        let ahead_ms = self.sent_ms.saturating_sub(heartbeat.uptime_ms);
+        heartbeat.routes_term != 0 && (1..OVERTAKEN_MS_MAX).contains(&ahead_ms)
+    }
+
     /// Reads and writes per second.
     fn rates(&self, now_ms: u64, config: &Config) -> (u64, u64) {
         let is_early =
@@ -870,18 +874,14 @@ impl StoreStatus {
 fn check_sender(heartbeat: &Heartbeat, state: &PlacementState) -> Result<(), String> {
     // Only programs below the oldest version are refused. One that is merely below the cluster's version
     // has been replaced since it sent this heartbeat, because its directory is sealed.
-    let supports = ClusterVersion(heartbeat.supports);
+    let (id, supports) = (heartbeat.store, ClusterVersion(heartbeat.supports));
     if supports < ClusterVersion::OLDEST {
-        let store = format!("store {}", heartbeat.store);
+        let store = format!("store {id}");
         return version::unsupported(&store, supports, version::of(state)).map_or(Ok(()), Err);
     }
-    match state.stores.iter().find(|s| s.store == heartbeat.store) {
-        Some(record) => check_incarnation(record, heartbeat.incarnation),
-        None => Err(format!(
-            "store {} is not registered; register it first",
-            heartbeat.store
-        )),
-    }
+    let record = state.stores.iter().find(|s| s.store == id);
+    let unknown = || format!("store {id} is not registered; register it first");
+    check_incarnation(record.ok_or_else(unknown)?, heartbeat.incarnation)
 }
 
 #[cfg(test)]

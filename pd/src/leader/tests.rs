@@ -473,6 +473,11 @@ fn the_low_uptime_of_a_restarted_or_another_store_is_not_taken_for_a_late_heartb
     assert!(is_led_after(sent_at(500, full(1, 7, &[2]))));
     assert!(!is_led_after(sent_at(600, full(1, 7, &[]))));
     assert!(is_led_after(sent_at(100, full(2, 8, &[2]))));
+    // The last heartbeats of a process that ran for a day arrive after those of its successor.
+    assert!(!is_led_after(sent_at(86_400_000, full(2, 8, &[]))));
+    assert!(is_led_after(sent_at(200, full(2, 8, &[2]))));
+    assert!(is_led_after(sent_at(86_400_001, full(2, 8, &[2]))));
+    assert!(!is_led_after(sent_at(300, full(2, 8, &[]))));
 }
 
 #[test]

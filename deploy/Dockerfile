@@ -6,7 +6,7 @@
 # RUNTIME  base image; by default empty (scratch). Any image of BUILDER's distribution works too.
 # VERSION, REVISION, SOURCE_DATE_EPOCH  for the labels and file times. REVISION is also the commit in `--version`.
 #          The same sources, BUILDER and arguments give the same files, byte for byte.
-ARG BUILDER=docker.io/library/rust:1.88-bookworm
+ARG BUILDER=docker.io/library/rust:1.100-bookworm
 ARG RUNTIME=scratch
 
 FROM ${BUILDER} AS build

@@ -10,7 +10,7 @@ permissions:
 
 # No job uses a cache, so that no earlier run can put anything into a release.
 env:
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   check:

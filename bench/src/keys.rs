@@ -4,7 +4,7 @@
 
 use super::BenchArgs;
 use rand::rngs::SmallRng;
-use rand::Rng;
+use rand::RngExt;
 
 /// How requests spread over the keys.
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]

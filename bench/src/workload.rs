@@ -11,7 +11,7 @@ use super::BenchArgs;
 use bytes::Bytes;
 use clap::ValueEnum;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rangekv_model::slots;
 use std::io::Write;
 

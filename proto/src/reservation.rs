@@ -132,7 +132,7 @@ impl MemoryPool for FixedMemoryPool {
             (granted == 0 || sum <= self.bytes_max).then_some(sum)
         };
         let order = Ordering::Relaxed;
-        self.granted_bytes.fetch_update(order, order, with).is_ok()
+        self.granted_bytes.try_update(order, order, with).is_ok()
     }
 
     fn give_back(&self, bytes: usize) {

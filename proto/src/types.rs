@@ -34,17 +34,23 @@ macro_rules! id {
 
 id!(
     /// A range, which is also a Raft group. Never reused.
-    RangeId, "r", |_| None
+    RangeId,
+    "r",
+    |_| None
 );
 id!(
     /// A store: one process, one data directory. Never reused.
     ///
     /// It prints as the store's [name](crate::store_names), for people. Keys, labels and other text that programs read must print `.0`.
-    StoreId, "s", crate::store_names::get
+    StoreId,
+    "s",
+    crate::store_names::get
 );
 id!(
     /// A replica of one range on one store; the Raft peer id. Unique in the cluster, never reused.
-    ReplicaId, "p", |_| None
+    ReplicaId,
+    "p",
+    |_| None
 );
 
 /// The placement driver's own range.

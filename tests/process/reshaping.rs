@@ -7,7 +7,7 @@ use crate::resp::{describe, Reply};
 use crate::stale::Probe;
 use crate::writers::Writers;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use std::time::Duration;
 

@@ -11,7 +11,7 @@
 use crate::client_pool::ClientPool;
 use crate::resp::{describe, CallError, RedisClient, Reply};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

@@ -7,7 +7,7 @@ use crate::process::{children, Process};
 use crate::resp::{describe, RedisClient, Reply};
 use crate::writers::Writers;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

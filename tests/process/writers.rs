@@ -2,7 +2,7 @@
 
 use crate::client_pool::ClientPool;
 use crate::ledger::{Ledger, Outcome, Record, WriteKind};
-use rand::Rng;
+use rand::RngExt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;

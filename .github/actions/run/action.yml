@@ -19,8 +19,8 @@ runs:
     - name: Install Rust
       shell: bash
       run: |
-        rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
-        echo RUSTUP_TOOLCHAIN=1.95.0 >> "$GITHUB_ENV"
+        rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt
+        echo RUSTUP_TOOLCHAIN=1.100.1 >> "$GITHUB_ENV"
 
     # It prints each test's time, and ends a test that hangs.
     - name: Install cargo-nextest

@@ -2,7 +2,7 @@
 
 use crate::redis::node_requests::{self, ResponseGuard};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model::database::DatabaseSet;
 use rangekv_model::eviction::KeyAccessStatistics;
 use rangekv_node::backups;

@@ -42,7 +42,7 @@ impl RespVersion {
 const INLINE_ARGS: usize = 5;
 
 /// The arguments of a command, its name first.
-pub type Args = smallvec::SmallVec<[Bytes; INLINE_ARGS]>;
+pub type Args = smallvec::SmallVec<Bytes, INLINE_ARGS>;
 
 /// A decoded command.
 #[derive(Clone, Debug)]

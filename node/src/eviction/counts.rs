@@ -19,12 +19,16 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Reports, and the other workers, wait no longer for a worker that is stalled in a write.
+/// The other workers wait no longer for a worker that is stalled in a write.
 const LOCK_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// The counts, in key order. Workers share the lock while they write, so a new count's snapshot lies between two writes.
 #[derive(Default)]
-pub(super) struct RangeByteCounts(RwLock<Vec<Arc<RangeByteCount>>>);
+pub(super) struct RangeByteCounts {
+    /// In key order. Locked for writing only by the sole holder of `writing`, so no reader waits for the disk.
+    counts: RwLock<Vec<Arc<RangeByteCount>>>,
+    /// Workers share it while they write, so a new count's snapshot lies between two writes.
+    writing: RwLock<()>,
+}
 
 /// One range, within the same bounds, term and layout.
 pub(super) struct RangeByteCount {
@@ -161,7 +165,7 @@ impl RangeByteCounts {
     pub fn measured(&self) -> Vec<Arc<RangeByteCount>> {
         let is_true =
             |it: &&Arc<RangeByteCount>| it.is_measured.load(SeqCst) && !it.is_lost.load(SeqCst);
-        Vec::from_iter(self.0.read_recursive().iter().filter(is_true).cloned())
+        Vec::from_iter(self.counts.read().iter().filter(is_true).cloned())
     }
 
     /// Counts these `databases` in the ranges that `node` leads now, and nothing else. Returns false if it must be called again for that.
@@ -170,7 +174,7 @@ impl RangeByteCounts {
         let identity =
             |it: &RangeByteCount| (it.range.id, it.range.epoch.version, it.term, it.databases.0);
         let keyed = |it: &Arc<RangeByteCount>| (identity(it), it.clone());
-        let mut old = BTreeMap::from_iter(self.0.read_recursive().iter().map(keyed));
+        let mut old = BTreeMap::from_iter(self.counts.read().iter().map(keyed));
         let outdated = old.values().filter(|it| it.layout != layout);
         outdated.for_each(|it| it.is_lost.store(true, SeqCst));
         let mut led = node.led_data();
@@ -194,8 +198,8 @@ impl RangeByteCounts {
         let this = node.clone();
         // A worker may hold the lock while it waits for the disk.
         let replace = move || {
-            let mut counts = this.eviction.counts.0.try_write_for(LOCK_TIME_MAX)?;
-            *counts = all;
+            let _alone = this.eviction.counts.writing.try_write_for(LOCK_TIME_MAX)?;
+            *this.eviction.counts.counts.write() = all;
             let due = due.into_iter().map(|it| (it.0.take_outdated(), it));
             Some((this.engine.snapshot(), Vec::from_iter(due)))
         };
@@ -212,7 +216,7 @@ impl RangeByteCounts {
 
     /// See [`RecentRenames::note`].
     pub fn note_rename(&self, db: u8, key: &[u8], copied_bytes: u64, now_ms: u64) {
-        let counts = self.0.read_recursive();
+        let counts = self.counts.read();
         let count = counts.get(counts.partition_point(|it| it.span.1 <= *key));
         if let Some(count) = count.filter(|it| it.span.0 <= *key && it.counter(key).is_some()) {
             let counted = (db, count.bytes(db));
@@ -242,7 +246,8 @@ impl RangeByteCounts {
 
     /// Writes a batch, and counts its changes.
     pub fn write(&self, engine: &dyn StateEngine, batch: &WriteBatch) {
-        let counts = self.0.read();
+        let _writing = self.writing.read();
+        let counts = self.counts.read();
         if !counts.is_empty() {
             for (start, end) in &batch.delete_ranges {
                 let cleared = counts

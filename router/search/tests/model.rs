@@ -4,7 +4,7 @@
 
 use crate::cluster::Cluster;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 /// Only the words that begin with `ink` share a stem. Earlier words are more frequent in documents.

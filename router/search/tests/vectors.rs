@@ -3,7 +3,7 @@
 use crate::cluster::{words, Cluster};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const DIMENSIONS: usize = 37;
 

@@ -19,7 +19,7 @@ pub mod spans;
 use crate::clock;
 use export::SpanBatcher;
 use opentelemetry::{KeyValue, Value};
-use rand::Rng;
+use rand::RngExt;
 use rangekv_node::identity::Identity;
 use rangekv_node::trace::CurrentTrace;
 use rangekv_proto::TraceMark;

@@ -5,7 +5,7 @@ use crate::admin::{ask, stop_balancing};
 use crate::cluster::{Cluster, TIME_BUDGET};
 use crate::resp::{describe, CallError, RedisClient, Reply};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::internal::admin_command::{
     Change, ChangeKind, ChangeReplicas, Kind, Merge, Split, TransferLeader,

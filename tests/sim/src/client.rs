@@ -15,7 +15,7 @@ use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::{

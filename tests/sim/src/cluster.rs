@@ -34,7 +34,7 @@ use crate::world::streams::Streams;
 use bytes::Bytes;
 use futures::future::AbortHandle;
 use rand::rngs::SmallRng;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
 use rangekv_proto::{Request, Response, Route, StoreId};
 use rangekv_router_redis::session::Config as FrontendConfig;

@@ -23,7 +23,7 @@ use crate::world::schedule::{Time, MS, SEC};
 use bytes::{Bytes, BytesMut};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model_redis::blocking;
 use rangekv_model_redis::table::spec::{self, CommandFlags};
 use rangekv_router_redis::reply;
@@ -397,7 +397,7 @@ impl Cluster {
     fn some_keys(&mut self, c: usize, most: usize, of: impl Fn(KeyKind) -> bool) -> Vec<Bytes> {
         let keys = self.workload.current().filter(|k| of(k.kind));
         let names = keys.map(|k| k.name.clone());
-        names.choose_multiple(&mut self.connections[c].rng, most)
+        names.sample(&mut self.connections[c].rng, most)
     }
 
     /// Sends one command for several keys.

@@ -4,7 +4,7 @@
 
 use crate::cluster::{trace, Cluster};
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::Rng;
+use rand::RngExt;
 use rangekv_node::admin::commands::carry_out;
 use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::wire::CtlCommand;

@@ -9,7 +9,7 @@ use crate::world::runtime::{Effect, RpcSender, SimWorld};
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model_redis::command_codec::decode_command;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_node::admin::{self, commands};

@@ -5,7 +5,7 @@
 
 use crate::world::random::{log_uniform, stream};
 use crate::world::schedule::{Time, MS, SEC};
-use rand::Rng;
+use rand::RngExt;
 use std::fmt;
 use std::str::FromStr;
 
@@ -357,7 +357,7 @@ impl Faults {
     }
 
     /// The classes of faults that a run has.
-    fn draw_classes(rng: &mut impl Rng) -> Vec<Class> {
+    fn draw_classes(rng: &mut impl RngExt) -> Vec<Class> {
         // Some runs have a few classes and some have most of them.
         let density = [0.15, 0.4, 0.7][rng.random_range(0..3)];
         Class::ALL

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model::database::DatabaseSet;
 use rangekv_node::sentinel;
 use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};

@@ -5,7 +5,7 @@ use crate::faults::{Class, Wrong};
 use crate::world::random::exponential;
 use crate::world::schedule::{Time, MS, SEC};
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::Rng;
+use rand::RngExt;
 use rand::{rngs::SmallRng, SeedableRng};
 use rangekv_node::identity::FirstStartMode;
 use rangekv_proto::Response;

@@ -18,7 +18,7 @@ use crate::world::random::{stream_of, Fnv};
 use crate::world::runtime::{Effect, SimFiles};
 use crate::world::schedule::Time;
 use rand::rngs::SmallRng;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_backup::closed_scopes::{ClosedScopes, ScopeGuardedRedis};
 use rangekv_backup::load::BulkLoadModel;
 use rangekv_model::eval::View;

@@ -17,7 +17,7 @@ use futures::future::abortable;
 use futures::FutureExt;
 use parking_lot::MutexGuard;
 use prost::Message as _;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
 use rangekv_node::identity::address_book::AddressBookEntry;
 use rangekv_pd::leader::DriverLeaderState;

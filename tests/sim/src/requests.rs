@@ -5,7 +5,7 @@ use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::history::{Op, Outcome, Reply};
 use crate::world::random::{exponential, Fnv};
 use crate::world::schedule::{Time, MS};
-use rand::Rng;
+use rand::RngExt;
 use rangekv_proto::{Request, RequestError, Response, Route, StoreId};
 
 /// Whether `response` ends its request. Otherwise it only says that the store is still at work.

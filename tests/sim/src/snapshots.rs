@@ -6,7 +6,7 @@ use crate::cluster::{trace, Cluster, Event};
 use crate::faults::Class;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_store::event::{Event as StoreEvent, SnapshotToSend};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

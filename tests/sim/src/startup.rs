@@ -19,7 +19,7 @@ use crate::world::random::stream_of;
 use crate::world::runtime::{Effect, Runtime, SimWorld};
 use crate::world::schedule::{Time, MS, SEC};
 use rand::rngs::SmallRng;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::{Membership, StoreAddresses};
 use rangekv_node::identity::{self, DataDir, DataDirError, FirstStartMode, InitialMember};

@@ -8,7 +8,7 @@ use crate::world::net::SendOutcome;
 use crate::world::random::exponential;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_proto::{RequestError, Route, StoreId};
 use rangekv_store::clocks::uncertainty_ms;
 use rangekv_store::event::{Event as StoreEvent, OffloadedWork, Outbox};

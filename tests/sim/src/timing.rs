@@ -9,7 +9,7 @@ use crate::workloads::workload::Workload;
 use crate::world::random::{exponential, log_uniform, stream};
 use crate::world::schedule::{Time, MS, SEC};
 use rand::rngs::SmallRng;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_store::event::Event as StoreEvent;
 
 /// The bounds of `election-timeout`, ms.

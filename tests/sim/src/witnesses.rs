@@ -8,7 +8,7 @@ use crate::cluster::{trace, Cluster};
 use crate::startup::address;
 use crate::world::runtime::Effect;
 use crate::world::schedule::MS;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_node::identity::{witness, SeedAddresses};
 use rangekv_node::rpc::Peer;
 use rangekv_proto::StoreId;

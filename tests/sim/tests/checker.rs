@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rangekv_sim::checker::*;
 use rangekv_sim::history::{History, Op, Outcome, Record, Reply};
 use rangekv_sim::world::clock::WallBounds;

@@ -3,7 +3,7 @@
 use crate::scaling::key;
 use bytes::Bytes;
 use rand::distr::{weighted::WeightedIndex, Distribution};
-use rand::{rngs::SmallRng, Rng, SeedableRng};
+use rand::{rngs::SmallRng, RngExt, SeedableRng};
 use rangekv_model::slots::slot;
 use rangekv_sim::measures::scripted::{Scripted, Setup};
 use std::collections::BTreeMap;

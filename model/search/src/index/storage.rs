@@ -73,7 +73,7 @@ impl StorageReservation {
     pub fn add_memory(&mut self, bytes: usize) -> Result<()> {
         let (used, max) = (&self.storage.memory_bytes, self.storage.memory_bytes_max);
         let add = |used: usize| used.checked_add(bytes).filter(|it| *it <= max);
-        if !memory::is_safe(bytes) || used.fetch_update(Relaxed, Relaxed, add).is_err() {
+        if !memory::is_safe(bytes) || used.try_update(Relaxed, Relaxed, add).is_err() {
             return Err("OOM this node has too little memory for the index".into());
         }
         self.memory_bytes += bytes;

@@ -20,7 +20,7 @@ impl LastWarningTime {
         let is_due = |last_ms| last_ms == 0 || now_ms >= last_ms + LOG_EVERY_MS;
         // Only one of several threads logs it.
         let renew = |last_ms| is_due(last_ms).then_some(now_ms.max(1));
-        self.0.fetch_update(Relaxed, Relaxed, renew).is_ok()
+        self.0.try_update(Relaxed, Relaxed, renew).is_ok()
     }
 }
 

@@ -24,7 +24,7 @@ use futures::task::LocalSpawnExt;
 use mischief::Mischief;
 pub(crate) use outside::listing;
 use outside::{Call, Outside, Shared, EPOCH_MS};
-use rand::Rng;
+use rand::RngExt;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::environment::BackupEnvironment;
 use rangekv_backup::log_shipper::{LogShipper, Settings};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::channel::oneshot::{channel, Sender};
 use futures::future::{ready, LocalBoxFuture};
 use rand::rngs::SmallRng;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_backup::environment::{self, ArchiveStorage, BackupEnvironment, SourceCluster};
 use rangekv_proto::backup::{answer, question, Description};
 use rangekv_proto::internal::StoreAddress;

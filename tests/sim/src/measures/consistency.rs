@@ -8,7 +8,7 @@ use crate::nemesis::NemesisEvent;
 use crate::world::schedule::{Time, SEC};
 use bytes::Bytes;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
-use rand::Rng;
+use rand::RngExt;
 use rangekv_node::admin::raft_state::ask;
 use rangekv_node::consistency::check;
 use rangekv_node::consistency::record::{

@@ -17,7 +17,7 @@ use crate::world::runtime::SimFiles;
 use crate::world::schedule::{Time, SEC};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::log::disk::SimDisk;
 use std::mem::swap;

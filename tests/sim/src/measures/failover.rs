@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
-use rand::Rng;
+use rand::RngExt;
 use rangekv_proto::RangeId;
 use rangekv_proto::PLACEMENT_RANGE;
 

@@ -19,7 +19,7 @@ use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::Rng;
+use rand::RngExt;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::StateEngine;
 use rangekv_store::log::disk::{LogDisk, SimDisk};

@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::workloads::workload::Workload;
 use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
-use rand::Rng;
+use rand::RngExt;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeMap;
 

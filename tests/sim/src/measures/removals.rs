@@ -14,7 +14,7 @@ use crate::world::random::{log_uniform, stream};
 use crate::world::schedule::{Time, MS, SEC};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_node::admin::wire::CtlCommand;
 use rangekv_node::identity::replacement;
 use rangekv_proto::{Replica, ReplicaRole};

@@ -12,7 +12,7 @@ use crate::workloads::workload::Workload;
 use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
 use rand::seq::IndexedRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_proto::{RangeDescriptor, Request, StoreId, PLACEMENT_RANGE};
 use std::fmt;
 use std::str::FromStr;

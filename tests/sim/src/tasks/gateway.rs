@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::channel::oneshot::{channel, Sender};
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_backup::restore::{everything, RestoreTarget};
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
 use rangekv_model_redis::command_codec::{encode_command, RespVersion};

@@ -25,7 +25,7 @@ use futures::join;
 use futures::task::LocalSpawnExt;
 use gateway::{Call, TaskGateway};
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model::eval::{Evaluator, View};
 use rangekv_model_dynamo::{keys, DynamoModel};
 use rangekv_model_redis::RedisModel;

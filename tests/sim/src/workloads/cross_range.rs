@@ -25,7 +25,7 @@ use crate::world::random::stream;
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_router_redis::reply;
 use std::collections::BTreeMap;
@@ -242,7 +242,7 @@ impl CrossRange {
             let set = vec!["SET".into(), self.ring[0].clone(), "token".into()];
             (Asked::Token, vec![set])
         } else if rng.random_bool(0.5) {
-            let two = self.ring.iter().cloned().choose_multiple(rng, 2);
+            let two = self.ring.iter().cloned().sample(rng, 2);
             (Asked::Write, vec![with("RENAME", &two)])
         } else if rng.random_bool(0.5) {
             (Asked::Ring, vec![with("EXISTS", &self.ring)])
@@ -382,7 +382,7 @@ impl Cluster {
                 return self.owe_all(c, sends);
             }
             Family::Accounts if rng.random_bool(0.6) => {
-                let two = cross_range.accounts.iter().cloned().choose_multiple(rng, 2);
+                let two = cross_range.accounts.iter().cloned().sample(rng, 2);
                 let by = rng.random_range(1..10).to_string();
                 if rng.random_bool(cross_range.scripts) {
                     let command = script("EVAL", TRANSFER, &two, &[by.into()]);
@@ -435,7 +435,7 @@ impl Cluster {
             let is_idle = it.session.is_some() && it.swap.is_none() && !it.is_waiting();
             if c == first || is_idle && it.node == node {
                 let wallets = self.workload.cross_range.iter().flat_map(|it| &it.wallets);
-                let two = wallets.cloned().choose_multiple(&mut it.rng, 2);
+                let two = wallets.cloned().sample(&mut it.rng, 2);
                 let by = it.rng.random_range(1..1_000).to_string();
                 self.owe_all(c, queue(transfer(&two, by.into())));
                 self.owe(c, Expected::CrossRange(Asked::Write), &words("EXEC"));

@@ -12,7 +12,7 @@ use crate::history::Outcome;
 use crate::world::random::{log_uniform, stream};
 use bytes::Bytes;
 use rand::seq::IteratorRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_router_redis::reply;
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@ use super::transactions::{queue, words};
 use crate::connection::Expected;
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_router_redis::reply;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_router_redis::reply;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -15,7 +15,7 @@ use crate::world::random::{log_uniform, stream};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_router_redis::reply;
 
@@ -83,7 +83,7 @@ impl Queues {
         let count = rng.random_range(1..=2);
         // Not to the last list.
         let all = (0..self.names.len() as u8).filter(|queue| queue + 1 != self.lists);
-        let chosen = all.choose_multiple(rng, count);
+        let chosen = all.sample(rng, count);
         let mut adds = Vec::new();
         let mut commands = Vec::new();
         for queue in chosen {
@@ -130,7 +130,7 @@ impl Queues {
             ("BZPOPMIN", self.lists..self.names.len() as u8)
         };
         let count = rng.random_range(1..=2);
-        let sources = all.choose_multiple(rng, count);
+        let sources = all.sample(rng, count);
         let mut command = vec![name.into()];
         command.extend(sources.iter().map(|queue| self.name(*queue)));
         command.push(timeout);

@@ -13,7 +13,7 @@ use crate::connection::Expected;
 use crate::history::{pair, Op, OpId, Outcome, Reply};
 use crate::world::random::stream;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_router_redis::reply;
 
 /// The operation that a transaction stands for.

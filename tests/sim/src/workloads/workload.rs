@@ -10,7 +10,7 @@ use crate::world::random::{log_uniform, stream};
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_model_redis::layout::keys::{record_key, Database};
 use std::collections::BTreeMap;
 use std::ops::Range;

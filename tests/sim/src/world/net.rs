@@ -10,7 +10,7 @@ use crate::faults::Faults;
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::Rng;
+use rand::RngExt;
 
 #[derive(Clone, Debug, Default)]
 struct Link {

@@ -4,7 +4,7 @@
 //! possible to reduce a failing seed.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
 

@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_node::rpc::{Peer, Rpc};
 use rangekv_node::world::{DataDirFiles, LocalTask, World};
 use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};

@@ -5,7 +5,7 @@ use super::random::exponential;
 use super::schedule::MS;
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::effects::StoreCall;
-use rand::Rng;
+use rand::RngExt;
 use rangekv_proto::{PeerCall, RequestError};
 use std::collections::{BTreeMap, VecDeque};
 

@@ -50,18 +50,16 @@ impl StoreHandshake {
     /// [checksum](crate::checksum).
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
-        for (place, (_, field)) in bytes.chunks_exact_mut(8).zip(self.fields()) {
-            place.copy_from_slice(&field.to_le_bytes());
+        for (place, (_, field)) in bytes.as_chunks_mut().0.iter_mut().zip(self.fields()) {
+            *place = field.to_le_bytes();
         }
         bytes
     }
 
     /// The reverse of [`to_bytes`](Self::to_bytes).
     pub fn from_bytes(bytes: &[u8; Self::BYTES]) -> Self {
-        let mut fields = bytes
-            .chunks_exact(8)
-            .map(|field| u64::from_le_bytes(field.try_into().expect("eight bytes")));
-        let mut next = || fields.next().expect("six fields");
+        let mut fields = bytes.as_chunks().0.iter();
+        let mut next = || u64::from_le_bytes(*fields.next().expect("six fields"));
         StoreHandshake {
             cluster: next(),
             from: StoreId(next()),

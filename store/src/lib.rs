@@ -41,7 +41,6 @@ pub mod wire;
 pub mod worker;
 pub mod write_observer;
 
-use std::collections::VecDeque;
 use std::io::{self, Write};
 
 /// Ends the process. A storage fault concerns this store alone, and another replica takes over.
@@ -63,10 +62,4 @@ pub fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
-}
-
-/// Removes the first item if it is due. Rust has this from 1.93 on, as `VecDeque::pop_front_if`.
-fn pop_front_if<T>(queue: &mut VecDeque<T>, is_due: impl FnOnce(&T) -> bool) -> Option<T> {
-    queue.front().filter(|first| is_due(first))?;
-    queue.pop_front()
 }

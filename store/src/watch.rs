@@ -129,11 +129,9 @@ impl RangeWatches<'_> {
     fn stamp_of(&self, evaluation: u64) -> [u8; 32] {
         let (range, version, term) = self.of;
         let mut stamp = [0; 32];
-        for (part, number) in stamp
-            .chunks_exact_mut(8)
-            .zip([range.0, version, term, evaluation])
-        {
-            part.copy_from_slice(&number.to_be_bytes());
+        let numbers = [range.0, version, term, evaluation];
+        for (part, number) in stamp.as_chunks_mut().0.iter_mut().zip(numbers) {
+            *part = number.to_be_bytes();
         }
         stamp
     }

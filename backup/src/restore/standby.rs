@@ -142,7 +142,7 @@ async fn catch_up(
                 let newest = archive.read(*last).await?;
                 let verification = newest.object.verifications.last();
                 let is_in_doubt = verification.is_some_and(|it| it.has_failed);
-                next = Some(archive.point(&listing, None).await?).filter(|_| !is_in_doubt);
+                next = (!is_in_doubt).then_some(archive.point(&listing, None).await?);
             }
             // A load from the start of a full backup, or after a failed verification, is checked as any restore is.
             let found = match next.filter(|it| it.start.object <= end.object) {

@@ -136,8 +136,8 @@ pub(crate) fn parts(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes])> {
 /// The watched keys in [`arguments`], with their stamps; `None` if they are malformed.
 pub fn watched(args: &[Bytes]) -> Option<Vec<(Bytes, Bytes)>> {
     let (watched, _) = parts(args)?;
-    let pair = |pair: &[Bytes]| (pair[0].clone(), pair[1].clone());
-    Some(watched.chunks_exact(2).map(pair).collect())
+    let pair = |pair: &[Bytes; 2]| (pair[0].clone(), pair[1].clone());
+    Some(watched.as_chunks().0.iter().map(pair).collect())
 }
 
 /// The commands in [`arguments`]; `None` if they are malformed.
@@ -228,9 +228,10 @@ pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
 pub(crate) fn optimistic_read(call: &mut CommandCall) -> CommandResult {
     let (lock_keys, _) = parts(call.args).ok_or(MALFORMED)?;
     let mut stamp = None;
-    for pair in lock_keys.chunks_exact(2).filter(|pair| pair[1].is_empty()) {
-        call.read(&pair[0]);
-        stamp = call.txn.watch(pair[0].clone());
+    let (pairs, _) = lock_keys.as_chunks();
+    for [key, _] in pairs.iter().filter(|[_, stamp]| stamp.is_empty()) {
+        call.read(key);
+        stamp = call.txn.watch(key.clone());
     }
     let stamp = stamp.ok_or(CommandError::Of("ERR only a leader can watch keys"))?;
     let replies = evaluate(call)?;
@@ -259,8 +260,7 @@ fn execute(call: &mut CommandCall) -> CommandResult {
     if commands.len() > COMMANDS_MAX {
         return Err(CommandError::Of("ERR too many commands in a transaction"));
     }
-    for pair in watched.chunks_exact(2) {
-        let (key, stamp) = (&pair[0], &pair[1]);
+    for [key, stamp] in watched.as_chunks().0 {
         if !call.contains(key) {
             return Err(CommandError::OutsideRange);
         }

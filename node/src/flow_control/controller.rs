@@ -205,7 +205,7 @@ mod tests {
             controller.update(reading, step as u64 * step_ms);
         }
         // The steady rate is 5,000.
-        for spell in written[240..].chunks_exact(21) {
+        for spell in written[240..].as_chunks::<21>().0 {
             assert!(
                 (4_000..6_000).contains(&((spell[20] - spell[0]) / 20)),
                 "{spell:?}"

@@ -277,7 +277,7 @@ impl GcTask {
             if let Some((range, term)) = &self.partition.led {
                 let mut on_removed = |records| {
                     removed += records;
-                    self.note(Some(since).filter(|_| records > 0), records);
+                    self.note((records > 0).then_some(since), records);
                 };
                 let led = (range, *term);
                 result.has_left_some |=

@@ -15,9 +15,9 @@ use tokio::task::JoinHandle;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The directory's own size is counted every so many checks.
-const COUNT_EVERY: u32 = 10;
+const COUNT_EVERY: u64 = 10;
 /// While the disk is full, space is reclaimed every so many checks.
-const RECLAIM_EVERY: u32 = 5;
+const RECLAIM_EVERY: u64 = 5;
 /// A full disk that has had its reserve for so many checks in a row has space again.
 const SETTLED_POLLS: u32 = 10;
 
@@ -129,7 +129,7 @@ impl DiskSpaceMonitor {
         let mut told_bytes = u64::MAX;
         let mut detector = FullDiskDetector::default();
         let ballast = Ballast::of(&self.path, reserve);
-        for poll in 0u32.. {
+        for poll in 0..u64::MAX {
             match space(&self.path) {
                 Ok((free, used_percent)) => {
                     self.free_bytes.store(free, Ordering::Relaxed);

@@ -29,7 +29,6 @@ use super::disk::LogDisk;
 use super::{
     entry_bytes, RaftLog, ReadWork, RecoveredGroupLog, RecoveredLog, ReplicaTombstone, SyncJob,
 };
-use crate::pop_front_if;
 use codec::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use index::{GroupLogIndex, Segments};
 use raft::eraftpb::{Entry, HardState};
@@ -327,7 +326,7 @@ impl<D: LogDisk> SegmentedLog<D> {
     fn note_durable(&mut self, sequence: u64) -> io::Result<()> {
         self.synced = self.synced.max(sequence);
         self.durable.store(self.synced, Ordering::Relaxed);
-        while let Some((_, vouched)) = pop_front_if(&mut self.vouches, |it| it.0 <= self.synced) {
+        while let Some((_, vouched)) = self.vouches.pop_front_if(|it| it.0 <= self.synced) {
             self.vouched = vouched;
         }
         // synced-is-marked. A dead segment is needed until the copies of its votes and tombstones are durable.
@@ -349,7 +348,7 @@ impl<D: LogDisk> SegmentedLog<D> {
         let dead = self
             .segments
             .iter()
-            .take_while(|(&id, segment)| id < self.active && segment.live == 0);
+            .take_while(|&(&id, segment)| id < self.active && segment.live == 0);
         dead.last().map(|(&id, _)| id)
     }
 

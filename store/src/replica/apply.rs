@@ -13,7 +13,6 @@ use crate::consistent_read::SeqlockTable;
 use crate::engine::WriteBatch;
 use crate::meta::{self, ApplyState};
 use crate::payload::{self, EntryPayload};
-use crate::pop_front_if;
 use crate::trace::ElectionTrace;
 use raft::eraftpb::{Entry, EntryType};
 
@@ -117,7 +116,7 @@ impl Replica {
                     });
                 }
             }
-            while let Some(next) = pop_front_if(&mut lead.sends, |it| it.index <= entry.index) {
+            while let Some(next) = lead.sends.pop_front_if(|it| it.index <= entry.index) {
                 sent = Some(next);
             }
         }

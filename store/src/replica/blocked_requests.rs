@@ -18,7 +18,6 @@
 
 use super::{LeaderState, ReceivedRequest};
 use crate::payload::Writes;
-use crate::pop_front_if;
 use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::{Evaluator, KeyWaitRequest, LockKeyChange, View, WaitersToWake, WOKEN};
@@ -254,8 +253,8 @@ impl BlockedRequests {
 
     /// Answers the requests that have waited long enough, and ends old promises.
     fn tick(&mut self, now_ns: u64) {
-        let is_over = |(since_ns, _): &(u64, WaitOrder)| now_ns >= since_ns + WAITS_NS;
-        while let Some((_, turn)) = pop_front_if(&mut self.since_ns, is_over) {
+        let is_over = |(since_ns, _): &mut (u64, WaitOrder)| now_ns >= *since_ns + WAITS_NS;
+        while let Some((_, turn)) = self.since_ns.pop_front_if(is_over) {
             if let Some(parked) = self.take(turn) {
                 parked.waiter.complete(Ok(Bytes::from_static(b":0\r\n")));
             }

@@ -138,6 +138,10 @@ fn payload(entry: Entry) -> entries::Entry {
     entries::Entry {
         term: entry.term,
         changes_members: !is_normal,
-        payload: Some(entry.data).filter(|_| is_normal).unwrap_or_default(),
+        payload: if is_normal {
+            entry.data
+        } else {
+            Default::default()
+        },
     }
 }

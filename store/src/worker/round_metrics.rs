@@ -5,7 +5,6 @@
 use super::{Stopwatch, Worker};
 use crate::event::ClockReading;
 use crate::metrics::{Histogram, MessageDrop, SnapshotEvent};
-use crate::pop_front_if;
 use crate::replica::Replica;
 
 impl Worker {
@@ -56,9 +55,7 @@ impl Worker {
     /// Records how long the entries have waited that the sync job `sequence` has made durable.
     pub(super) fn measure_durable(&mut self, now: ClockReading, sequence: u64) {
         let metrics = &self.shared.metrics;
-        while let Some((_, staged_ns)) =
-            pop_front_if(&mut self.staged_before, |it| it.0 <= sequence)
-        {
+        while let Some((_, staged_ns)) = self.staged_before.pop_front_if(|it| it.0 <= sequence) {
             observe(&metrics.write.log, staged_ns, Some(now.mono_ns));
         }
         self.traces.durable(Some(sequence), Some(now.mono_ns));

@@ -122,8 +122,8 @@ fn without_a_quorum_commands_fail_and_a_third_node_brings_it_back() {
     let mut client = cluster.nodes[0].client();
     let set = client.call(&[b"SET", b"kept", b"yes"]);
     assert!(matches!(set, Ok(Reply::Simple(_))), "{}", describe(&set));
-    for victim in 1..5 {
-        cluster.nodes[victim].kill();
+    for victim in &mut cluster.nodes[1..5] {
+        victim.kill();
     }
     // For a moment the leader still trusts its lease. A write that it accepts before it steps down
     // has an unknown outcome.
@@ -217,8 +217,8 @@ fn a_wiped_node_is_refused_until_it_is_replaced() {
     for node in [2, 3] {
         cluster.nodes[node].start();
     }
-    for node in 0..4 {
-        cluster.nodes[node].wait_until_serving();
+    for node in &mut cluster.nodes[..4] {
+        node.wait_until_serving();
     }
     ledger.verify(&cluster.redis_addresses()[..4]);
 

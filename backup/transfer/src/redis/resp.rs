@@ -48,7 +48,7 @@ impl SourceReply {
 
     /// The value of a name in an array of names and values.
     pub fn field(&self, name: &str) -> &SourceReply {
-        let mut pairs = self.items().chunks_exact(2);
+        let mut pairs = self.items().as_chunks::<2>().0.iter();
         let found = pairs.find(|pair| pair[0].bytes() == name);
         found.map_or(&SourceReply::Nil, |pair| &pair[1])
     }

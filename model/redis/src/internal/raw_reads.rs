@@ -258,8 +258,10 @@ mod tests {
             }
             all.extend(
                 bulks
-                    .chunks_exact(2)
-                    .map(|pair| (pair[0].clone(), pair[1].clone())),
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .map(|[key, value]| (key.clone(), value.clone())),
             );
         }
         all

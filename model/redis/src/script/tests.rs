@@ -19,7 +19,7 @@ fn replies_are_those_of_redis() {
     let mut keyspace = Keyspace::new();
     let lines: Vec<&str> = include_str!("replies.txt").lines().collect();
     let mut wrong = Vec::new();
-    for pair in lines.chunks_exact(2) {
+    for pair in lines.as_chunks::<2>().0 {
         let reply = eval(&mut keyspace, &["EVAL", pair[0], "1", "key", "arg"]);
         let (_, reply) = messages::unwrap(reply).expect("a reply");
         let reply = reply

@@ -391,7 +391,7 @@ impl SubcommandSpec {
 /// The subcommands of a command, sorted by name.
 pub fn all_of(spec: &CommandSpec) -> &'static [SubcommandSpec] {
     // The bar counts: `commandlog|` stands before `command|`.
-    let is_before = |s: &SubcommandSpec| s.name.bytes().lt(spec.name.bytes().chain([b'|']));
+    let is_before = |s: &SubcommandSpec| s.name.bytes().lt(spec.name.bytes().chain(*b"|"));
     let start = TABLE.partition_point(is_before);
     let count = TABLE[start..].partition_point(|s| s.name.split('|').next() == Some(spec.name));
     &TABLE[start..start + count]
@@ -480,9 +480,9 @@ pub fn row(spec: &'static CommandSpec, args: &[Bytes]) -> &'static CommandSpec {
 
 /// The value that a `CONFIG SET` gives to `requirepass`.
 pub fn required_password(args: &[Bytes]) -> Option<&Bytes> {
-    let mut pairs = args.get(2..)?.chunks_exact(2);
-    let pair = pairs.find(|pair| pair[0].eq_ignore_ascii_case(b"requirepass"))?;
-    Some(&pair[1])
+    let mut pairs = args.get(2..)?.as_chunks().0.iter();
+    let [_, password] = pairs.find(|[name, _]| name.eq_ignore_ascii_case(b"requirepass"))?;
+    Some(password)
 }
 
 #[cfg(test)]

@@ -236,7 +236,7 @@ impl<'a> QueryParser<'a> {
 
     pub fn parameter(&self, name: &[u8]) -> Result<&'a Bytes> {
         look_up(name, self.options.parameters.len() / 2);
-        let mut pairs = self.options.parameters.chunks_exact(2);
+        let mut pairs = self.options.parameters.as_chunks::<2>().0.iter();
         let pair = pairs.find(|pair| pair[0] == name);
         let value = &pair.ok_or_else(|| format!("No such parameter {}", quoted(name)))?[1];
         charge(value.len());
@@ -498,7 +498,7 @@ impl<'a> QueryParser<'a> {
             let why = format!("Expected a {kind} field, and {name} is a {actual} field");
             return Err(self.error(&why));
         }
-        Ok(Some(number).filter(|_| !field.has("NOINDEX")))
+        Ok((!field.has("NOINDEX")).then_some(number))
     }
 
     /// What follows an `@`.

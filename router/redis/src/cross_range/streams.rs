@@ -94,7 +94,7 @@ fn part(reply: &Bytes) -> Option<StreamEntries> {
         pairs.iter().map(parse::array).collect::<Option<_>>()?
     } else {
         let pairs = parse::map(reply)?;
-        pairs.chunks_exact(2).map(<[Bytes]>::to_vec).collect()
+        pairs.as_chunks::<2>().0.iter().map(Vec::from).collect()
     };
     let stream = |pair: Vec<Bytes>| Some((parse::bulk(pair.first()?)??, pair.get(1)?.clone()));
     pairs.into_iter().map(stream).collect()

@@ -390,7 +390,8 @@ mod tests {
     fn a_range_has_the_slots_of_each_database_that_it_touches() {
         let at = |db, slot| Database::new(db).slot_start(slot);
         let (all, first) = (DatabaseSet::ALL, DatabaseSet::from_iter([0]));
-        assert_eq!(slots_between(first, &at(0, 9), b""), [9..=keys::SLOTS]);
+        let rest = 9..=keys::SLOTS;
+        assert_eq!(slots_between(first, &at(0, 9), b""), [rest]);
         assert_eq!(
             slots_between(all, &at(0, 9), &at(1, 5)),
             [9..=keys::SLOTS, 0..=5]

@@ -182,7 +182,7 @@ fn pipelined_commands_see_what_a_script_has_written() {
     }
     world.settle();
     let replies: Vec<Bytes> = world.replies();
-    for (n, three) in replies.chunks_exact(3).enumerate() {
+    for (n, three) in replies.as_chunks::<3>().0.iter().enumerate() {
         let value = format!("${}\r\n{n}\r\n", n.to_string().len());
         assert_eq!([text(&three[1]), text(&three[2])], [value.clone(), value]);
     }

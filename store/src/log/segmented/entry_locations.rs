@@ -6,7 +6,6 @@
 use super::codec::{self, LogOperationReader, RECORD_HEADER_BYTES};
 use crate::log::disk::SegmentReader;
 use crate::log::entry_bytes;
-use crate::pop_front_if;
 use raft::eraftpb::Entry;
 use rangekv_proto::RangeId;
 use std::collections::VecDeque;
@@ -84,7 +83,8 @@ impl EntryLocations {
 
     /// Segments up to `segment` are gone.
     pub(super) fn forget(&mut self, segment: u64) {
-        while pop_front_if(&mut self.places, |place| place.segment <= segment).is_some() {}
+        let places = &mut self.places;
+        while places.pop_front_if(|it| it.segment <= segment).is_some() {}
     }
 
     /// Entries after this index can be read.

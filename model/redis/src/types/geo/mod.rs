@@ -66,10 +66,8 @@ pub(crate) fn geoadd(call: &mut CommandCall) -> CommandResult {
     if members.is_empty() || !members.len().is_multiple_of(3) || contradictory {
         return Err(CommandError::Syntax);
     }
-    let scored = members.chunks_exact(3).map(|member| {
-        let place = place(&member[0], &member[1])?;
-        Ok((place.score(), &member[2]))
-    });
+    let members = members.as_chunks().0.iter();
+    let scored = members.map(|[x, y, name]| Ok((place(x, y)?.score(), name)));
     let scored = scored.collect::<CommandResult<Vec<_>>>()?;
     zset::add(call, options, &scored)
 }
@@ -334,7 +332,7 @@ impl GeoQuery {
     fn set_polygon(&mut self, args: &[Bytes]) -> CommandResult<usize> {
         let count =
             parse_int(&args[0]).ok_or(CommandError::Of("ERR invalid number of vertices"))?;
-        let pairs = args[1..].chunks_exact(2);
+        let pairs = args[1..].as_chunks::<2>().0.iter();
         if !(3..=pairs.len() as i64).contains(&count) {
             let error = "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices";
             return Err(CommandError::Of(error));

@@ -455,8 +455,7 @@ pub(crate) fn hsetex(call: &mut CommandCall) -> CommandResult {
         // Redis creates the hash, sets the fields, and removes them again.
         call.notify(EventClasses::NEW, "new", 1);
     }
-    for pair in options.pairs.chunks_exact(2) {
-        let (field, value) = (&pair[0], &pair[1]);
+    for [field, value] in options.pairs.as_chunks().0 {
         if is_over {
             hash.remove_member(call, field);
             continue;

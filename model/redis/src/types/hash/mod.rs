@@ -69,9 +69,9 @@ fn set_fields(call: &mut CommandCall) -> CommandResult<i64> {
     // Redis goes by the number of pairs, even if fields repeat.
     hash.grow_if(call.args.len() / 2 - 1 > SMALL_ENTRIES_MAX);
     let mut new = 0;
-    for pair in call.args[2..].chunks_exact(2) {
-        new += i64::from(put(call, &mut hash, &pair[0], &pair[1]));
-        hash_expiry::forget(call, &mut hash, &pair[0]);
+    for [field, value] in call.args[2..].as_chunks().0 {
+        new += i64::from(put(call, &mut hash, field, value));
+        hash_expiry::forget(call, &mut hash, field);
     }
     call.save_and_notify(&hash, "hset");
     Ok(new)

@@ -143,7 +143,7 @@ pub(crate) fn follow(call: &mut CommandCall) -> CommandResult {
         return Ok(reply::int(1));
     };
     let name = group.strip_prefix(b"+").map(|name| group.slice_ref(name));
-    for pair in streams.chunks_exact(2) {
+    for pair in streams.as_chunks::<2>().0 {
         let value = call.read(&pair[0]);
         let stream = value.and_then(|value| RedisStream::parse(&pair[0], &value));
         let after = match (stream, &name) {

@@ -243,9 +243,9 @@ pub(crate) fn zincrby(call: &mut CommandCall) -> CommandResult {
 /// Adds members, each after its score, as they were typed.
 fn add_texts(call: &mut CommandCall, options: ZaddOptions, elements: &[Bytes]) -> CommandResult {
     options.check(elements.len() / 2)?;
-    let scored = elements.chunks_exact(2).map(|element| {
-        let score = float::parse(&element[0]).ok_or(CommandError::NotFloat)?;
-        Ok((score, &element[1]))
+    let scored = elements.as_chunks().0.iter().map(|[score, member]| {
+        let score = float::parse(score).ok_or(CommandError::NotFloat)?;
+        Ok((score, member))
     });
     let scored = scored.collect::<CommandResult<Vec<_>>>()?;
     add(call, options, &scored)

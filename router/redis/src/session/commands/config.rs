@@ -289,7 +289,7 @@ impl Session {
         let possible = self.frontend.config.clients_possible;
         let mut seen = BTreeSet::new();
         let mut values = pending.clone();
-        for pair in pairs.chunks_exact(2) {
+        for pair in pairs.as_chunks::<2>().0 {
             let typed = String::from_utf8_lossy(&pair[0]).into_owned();
             let name = typed.to_ascii_lowercase();
             let Some((_, current)) = facts.iter().find(|(fact, _)| *fact == name) else {

@@ -434,8 +434,8 @@ impl Session {
             // Keys of several ranges, each with its stamp.
             (_, Some(pairs)) => {
                 let bulk = |reply| parse::bulk(reply).flatten().unwrap_or_default();
-                let pairs = pairs.chunks_exact(2);
-                pairs.map(|pair| (bulk(&pair[0]), bulk(&pair[1]))).collect()
+                let pairs = pairs.as_chunks().0.iter();
+                pairs.map(|[key, stamp]| (bulk(key), bulk(stamp))).collect()
             }
             _ => return reply,
         };

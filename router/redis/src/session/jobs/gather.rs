@@ -102,8 +102,8 @@ pub(crate) fn merge_of(spec: &CommandSpec) -> Option<ReplyMerge> {
 
 /// Adds the records in a range's reply; `None` if it can't be read.
 pub(crate) fn take_records(all: &mut BTreeMap<Bytes, Bytes>, reply: &Bytes) -> Option<()> {
-    for pair in parse::array(reply)?.chunks_exact(2) {
-        all.insert(parse::bulk(&pair[0])??, parse::bulk(&pair[1])??);
+    for [name, value] in parse::array(reply)?.as_chunks().0 {
+        all.insert(parse::bulk(name)??, parse::bulk(value)??);
     }
     Some(())
 }

@@ -130,7 +130,7 @@ impl IdempotentId<'_> {
 /// travel in dumps.
 fn content_id(fields: &[Bytes]) -> Bytes {
     let (mut sums, mut xors) = ([0u64; 2], [0u64; 2]);
-    for pair in fields.chunks_exact(2) {
+    for pair in fields.as_chunks::<2>().0 {
         let mut hash = Xxh3Default::new();
         hash.update(&pair[0]);
         hash.update(&(pair[0].len() as u64).to_le_bytes());

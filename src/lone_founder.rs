@@ -41,7 +41,7 @@ struct FoundingRecord {
 /// Fails if this store has yielded. Otherwise returns a task that ends, with an error, when it must.
 pub fn watch(
     membership: &Arc<Membership>,
-) -> anyhow::Result<impl Future<Output = anyhow::Result<()>>> {
+) -> anyhow::Result<impl Future<Output = anyhow::Result<()>> + use<>> {
     let membership = membership.clone();
     let files = membership.with_data(|it| it.files.clone());
     let read = atomic_file::read_expendable::<FoundingRecord>;

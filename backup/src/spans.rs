@@ -73,7 +73,7 @@ impl DisjointSpans {
     }
 
     /// The spans, in key order.
-    pub fn iter(&self) -> impl Iterator<Item = Span> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = Span> {
         let all = self.0.iter();
         all.map(|(start, end)| span(start.clone(), end.clone()))
     }

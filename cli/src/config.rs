@@ -174,14 +174,17 @@ mod tests {
     }
 
     #[test]
+    #[allow(unsafe_code)]
     fn flags_win_over_variables_and_variables_over_the_file() {
+        // SAFETY: the test is alone in its process, and starts no thread.
+        let set_variable = |name: &str, value: &str| unsafe { std::env::set_var(name, value) };
         rangekv_testing::in_own_process(|| {
             for (variable, flag, zone) in [("", "", "a"), ("b", "", "b"), ("b", " --zone c", "c")] {
-                std::env::set_var("RANGEKV_ZONE", variable);
+                set_variable("RANGEKV_ZONE", variable);
                 let args = parsed(&format!("--config FILE{flag}"), "zone = 'a'");
                 assert!(args.contains(&format!("zone: Some({zone:?})")), "{args}");
             }
-            std::env::set_var("RANGEKV_CONFIG", "/no/such.toml");
+            set_variable("RANGEKV_CONFIG", "/no/such.toml");
             assert!(parsed("start", "").starts_with("/no/such.toml: No such file"));
         });
     }

@@ -120,7 +120,7 @@ mod tests {
     use bytes::Bytes;
 
     /// All copies of `bytes` with one flipped bit.
-    fn flips(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
+    fn flips(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
         (0..bytes.len() * 8).map(|bit| {
             let mut copy = bytes.to_vec();
             copy[bit / 8] ^= 1 << (bit % 8);

@@ -57,7 +57,7 @@ struct ProcNetSocket {
 
 /// The sockets of `port` in one table. Those with the inode 0 belong to no process: the system remembers a connection
 /// for a minute after it has ended, and keeps its port if this end hung up first.
-fn sockets(table: &str, port: u16) -> impl Iterator<Item = ProcNetSocket> + '_ {
+fn sockets(table: &str, port: u16) -> impl Iterator<Item = ProcNetSocket> {
     table.lines().skip(1).filter_map(move |line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (_, local) = fields.get(1)?.rsplit_once(':')?;

@@ -270,7 +270,7 @@ impl Node {
     }
 
     /// The other stores that have not fallen silent.
-    pub(crate) fn live_peers(&self) -> impl Iterator<Item = StoreId> + '_ {
+    pub(crate) fn live_peers(&self) -> impl Iterator<Item = StoreId> {
         let others = self.stores.others().into_iter();
         others.filter(|it| !self.stores.is_silent(*it))
     }

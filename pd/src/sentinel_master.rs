@@ -34,7 +34,7 @@ struct SentinelMaster {
 
 impl SentinelMasters {
     /// The ids of the Sentinel masters, by position; empty = no store can lead.
-    pub fn stores(&self) -> impl Iterator<Item = u64> + '_ {
+    pub fn stores(&self) -> impl Iterator<Item = u64> {
         self.0.iter().map_while(|it| Some(it.store?.0))
     }
 

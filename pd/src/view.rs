@@ -232,18 +232,18 @@ impl ClusterView {
     }
 
     /// Stores to which leaders may move.
-    pub fn can_lead(&self) -> impl Iterator<Item = StoreId> + '_ {
+    pub fn can_lead(&self) -> impl Iterator<Item = StoreId> {
         let able = self.stores.iter().filter(|s| s.can_lead());
         able.map(|s| s.id)
     }
 
     /// Stores that hold data: all except placement nodes.
-    pub fn data_stores(&self) -> impl Iterator<Item = &StoreView> + '_ {
+    pub fn data_stores(&self) -> impl Iterator<Item = &StoreView> {
         self.stores.iter().filter(|s| !s.placement)
     }
 
     /// Stores to which leaders of data ranges may move: those of `leader-zone`, if one of them can lead.
-    pub fn can_lead_data(&self) -> impl Iterator<Item = StoreId> + '_ {
+    pub fn can_lead_data(&self) -> impl Iterator<Item = StoreId> {
         let is_anywhere = self.can_lead_in_zone().next().is_none();
         let able = self
             .data_stores()
@@ -274,7 +274,7 @@ impl ClusterView {
 
     /// The stores that determine how many voters `range` can have: those on which it belongs. While
     /// range 1 is moving to placement nodes, all stores count.
-    fn eligible_stores(&self, range: &RangeView) -> impl Iterator<Item = &StoreView> + '_ {
+    fn eligible_stores(&self, range: &RangeView) -> impl Iterator<Item = &StoreView> {
         let id = range.range.id;
         let all = id == PLACEMENT_RANGE && !range.voters().all(|r| self.belongs(id, r.store));
         let stores = self.stores.iter();

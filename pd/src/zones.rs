@@ -33,7 +33,7 @@ impl ClusterView {
     }
 
     /// The stores of `leader-zone` to which leaders of data may move.
-    pub fn can_lead_in_zone(&self) -> impl Iterator<Item = StoreId> + '_ {
+    pub fn can_lead_in_zone(&self) -> impl Iterator<Item = StoreId> {
         let able = self
             .data_stores()
             .filter(|it| it.can_lead() && self.is_in_leader_zone(it));

@@ -57,7 +57,7 @@ pub fn encode_question(ranges: &[(RangeId, u64)]) -> Bytes {
 }
 
 /// The reverse of [`encode_question`].
-pub fn decode_question(question: &[u8]) -> impl Iterator<Item = (RangeId, u64)> + '_ {
+pub fn decode_question(question: &[u8]) -> impl Iterator<Item = (RangeId, u64)> {
     let pairs = question.as_chunks().0.as_chunks().0.iter();
     pairs.map(|&[range, reads]| {
         (

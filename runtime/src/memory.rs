@@ -372,7 +372,7 @@ impl MemoryPool for MemoryMonitor {
 /// when the first one calls this.
 #[allow(unsafe_code)]
 pub(super) fn give_back() {
-    extern "C" {
+    unsafe extern "C" {
         fn mi_collect(force: bool);
     }
     // SAFETY: mimalloc is linked in as the process's allocator, and any thread may call this at any time.

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) type SeenRangeStates = BTreeSet<(u64, u64, u64)>;
 
 /// The states of the ranges at a consistent point.
-pub(crate) fn states(point: &ConsistentPoint) -> impl Iterator<Item = (u64, u64, u64)> + '_ {
+pub(crate) fn states(point: &ConsistentPoint) -> impl Iterator<Item = (u64, u64, u64)> {
     let state = |led: &Led| {
         led.applied
             .map(|it| (descriptor(led).id.0, it.index, it.timeline))

@@ -67,7 +67,7 @@ pub fn check_whole(point: &RestorePoint, scope: &Scope) -> Result<()> {
 }
 
 /// The ids of a table and of its indexes.
-pub(super) fn ids(table: &TableRecord) -> impl Iterator<Item = u32> + '_ {
+pub(super) fn ids(table: &TableRecord) -> impl Iterator<Item = u32> {
     let indexes = table.indexes.iter().map(|index| index.id);
     std::iter::once(table.id).chain(indexes)
 }

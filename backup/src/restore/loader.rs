@@ -578,7 +578,7 @@ impl<'a> BulkLoader<'a> {
 }
 
 /// Cuts writes that are in key order into loads. A load visits its ranges in turn, so even a few writes make several.
-fn chunks(mut writes: &[Write]) -> impl Iterator<Item = (Span, Bytes)> + '_ {
+fn chunks(mut writes: &[Write]) -> impl Iterator<Item = (Span, Bytes)> {
     let records_max = (writes.len() / LOADS_MAX).clamp(64, RECORDS_MAX);
     std::iter::from_fn(move || {
         let (mut encoded, mut count) = (Vec::new(), 0);

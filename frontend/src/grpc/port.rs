@@ -57,7 +57,10 @@ pub async fn serve(
     gate: Acceptor,
     here: LocalStoreHandle,
     http: &str,
-) -> anyhow::Result<(HealthReporter, impl Future<Output = anyhow::Result<()>>)> {
+) -> anyhow::Result<(
+    HealthReporter,
+    impl Future<Output = anyhow::Result<()>> + use<>,
+)> {
     let (reporter, health) = tonic_health::server::health_reporter();
     report(&reporter, ServingStatus::NotServing).await;
     // Each version of the reflection lists the other one, too.

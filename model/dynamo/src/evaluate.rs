@@ -164,7 +164,7 @@ impl DynamoCommand {
 }
 
 /// The lock keys of effects that write theirs.
-fn written(effects: &[DerivedWrite]) -> impl Iterator<Item = (Bytes, bool)> + '_ {
+fn written(effects: &[DerivedWrite]) -> impl Iterator<Item = (Bytes, bool)> {
     effects.iter().map(DerivedWrite::lock_key).filter(|it| it.1)
 }
 

@@ -259,7 +259,7 @@ impl FieldValues {
 }
 
 /// The numbers of a [column](FieldValues::column).
-pub(crate) fn numbers(column: &[u8]) -> impl Iterator<Item = f64> + '_ {
+pub(crate) fn numbers(column: &[u8]) -> impl Iterator<Item = f64> {
     let (numbers, _) = column.as_chunks::<8>();
     numbers.iter().copied().map(f64::from_le_bytes)
 }

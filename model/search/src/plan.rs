@@ -354,7 +354,7 @@ impl QueryPlan {
         Ok(plan)
     }
 
-    fn distances(&self) -> impl Iterator<Item = Bytes> + '_ {
+    fn distances(&self) -> impl Iterator<Item = Bytes> {
         self.query.probes.iter().filter_map(|it| it.name.clone())
     }
 

@@ -88,7 +88,7 @@ impl RangeByteCount {
     }
 
     /// The databases with records here, and the bytes that count for their bounds.
-    pub fn used(&self) -> impl Iterator<Item = (u8, u64)> + '_ {
+    pub fn used(&self) -> impl Iterator<Item = (u8, u64)> {
         let counted = |db| (db, self.renames.lock().without_copies(db, self.bytes(db)));
         let all = (0..=self.layout.last()).map(counted);
         all.filter(|it| it.1 > 0)

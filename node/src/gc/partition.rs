@@ -36,7 +36,7 @@ impl GcScope {
     }
 
     /// The parts of a database that this store leads.
-    pub fn led_spans(&self, db: Database) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
+    pub fn led_spans(&self, db: Database) -> impl Iterator<Item = (Bytes, Bytes)> {
         let own = db.span();
         let clipped = self.led.iter().map(move |(range, _)| {
             let (start, end) = rangekv_store::meta::spans(range).data;

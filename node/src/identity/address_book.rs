@@ -68,7 +68,7 @@ impl From<&StoreRecord> for AddressBookEntry {
 pub(crate) fn with_registered(
     known: BTreeMap<StoreId, AddressBookEntry>,
     registered: &[StoreRecord],
-) -> impl Iterator<Item = (StoreId, AddressBookEntry)> + '_ {
+) -> impl Iterator<Item = (StoreId, AddressBookEntry)> {
     let is_present = |s: &&StoreRecord| StoreState::of(s) != StoreState::Removed;
     let present = registered.iter().filter(is_present);
     known

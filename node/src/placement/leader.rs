@@ -76,7 +76,7 @@ impl PlacementServer {
 
     /// Ends when a heartbeat has changed the soft state after this call, or at `deadline`. A store that no longer leads gets none, so
     /// it ends after [`DEPOSED_WITHIN`] at the latest.
-    pub fn changed(&self, deadline: Duration) -> impl Future<Output = Option<()>> + '_ {
+    pub fn changed(&self, deadline: Duration) -> impl Future<Output = Option<()>> {
         let deadline = deadline.min(self.world.uptime() + DEPOSED_WITHIN);
         self.world.timeout_at(deadline, self.heard.notified())
     }

@@ -326,7 +326,7 @@ impl<W> LockTable<W> {
     }
 
     /// The transactions that hold a lock key.
-    pub fn attempts_at(&self, lock_key: &[u8]) -> impl Iterator<Item = Attempt> + '_ {
+    pub fn attempts_at(&self, lock_key: &[u8]) -> impl Iterator<Item = Attempt> {
         self.holders(lock_key).filter_map(|held| match held.by {
             LockHolder::Attempt(attempt) => Some(attempt),
             LockHolder::Evaluation(_) | LockHolder::Chunks(_) => None,
@@ -372,7 +372,7 @@ impl<W> LockTable<W> {
     }
 
     /// The transactions that have a request waiting.
-    pub fn waiting_attempts(&self) -> impl Iterator<Item = Attempt> + '_ {
+    pub fn waiting_attempts(&self) -> impl Iterator<Item = Attempt> {
         self.waiting
             .values()
             .filter_map(|waiting| match waiting.who {

@@ -111,7 +111,7 @@ impl LeaderState {
     }
 
     /// The request streams that may go on.
-    pub(super) fn resumable_request_streams(&self) -> impl Iterator<Item = NonZeroU64> + '_ {
+    pub(super) fn resumable_request_streams(&self) -> impl Iterator<Item = NonZeroU64> {
         let all = self.request_streams.stalled.iter();
         all.filter(|(connection, stalled)| self.may_resume(**connection, stalled))
             .map(|(connection, _)| *connection)

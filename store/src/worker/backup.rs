@@ -47,7 +47,7 @@ impl Worker {
     }
 
     /// Returns work that yields the entries, for another thread. It may wait for the disk.
-    pub fn entries(&self, wanted: &ReadEntries) -> impl FnOnce() -> Entries + Send + 'static {
+    pub fn entries(&self, wanted: &ReadEntries) -> impl FnOnce() -> Entries + Send + use<> {
         let mut bytes_left = wanted.bytes_max;
         let log_spans = wanted.log_spans.iter();
         let readings: Vec<_> = log_spans.map(|s| self.read(s, &mut bytes_left)).collect();

@@ -46,7 +46,7 @@ struct LockTable {
 }
 
 impl LockTable {
-    fn holders_of(&self, lock_keys: u8) -> impl Iterator<Item = u8> + '_ {
+    fn holders_of(&self, lock_keys: u8) -> impl Iterator<Item = u8> {
         (0..2).filter_map(move |lock_key| {
             self.holders[lock_key].filter(|_| lock_keys & 1 << lock_key != 0)
         })

@@ -163,7 +163,7 @@ impl<B: AsRef<[u8]>> ValueRecord<B> {
     }
 
     /// The marks of the search indexes that leave this key out.
-    pub fn skip_marks(&self) -> impl Iterator<Item = u64> + '_ {
+    pub fn skip_marks(&self) -> impl Iterator<Item = u64> {
         let start = HEADER + self.expires_at_ms.map_or(0, |_| EXPIRY) + MARK_COUNT;
         let marks = self.bytes.as_ref().get(start..self.payload_at);
         let (marks, _) = marks.unwrap_or_default().as_chunks::<MARK>();

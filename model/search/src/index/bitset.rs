@@ -68,7 +68,7 @@ impl Bitset {
     }
 
     /// Ascending.
-    pub fn iter(&self) -> impl Iterator<Item = u32> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = u32> {
         let (mut words, mut at, mut bits) = (self.0.iter().copied().enumerate(), 0, 0u64);
         std::iter::from_fn(move || {
             while bits == 0 {

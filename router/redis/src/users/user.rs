@@ -133,7 +133,7 @@ impl User {
         words.join(&b' ')
     }
 
-    fn login_rules(&self) -> impl Iterator<Item = Bytes> + '_ {
+    fn login_rules(&self) -> impl Iterator<Item = Bytes> {
         let rule = |hash: &PasswordHash| [b"#", &hash.0[..]].concat().into();
         let hashes = self.passwords.iter().map(rule);
         self.flags().into_iter().map(Bytes::from).chain(hashes)

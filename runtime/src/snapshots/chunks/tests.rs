@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 pub type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
-pub fn scan(records: &Records) -> impl Fn(&[u8], Visitor<'_>) + '_ {
+pub fn scan(records: &Records) -> impl Fn(&[u8], Visitor<'_>) {
     move |from, visit| {
         records
             .range(from.to_vec()..)

@@ -202,7 +202,7 @@ impl<S: Clone + Eq + Hash> Frontier<S> {
         self.least.is_empty()
     }
 
-    fn iter(&self) -> impl Iterator<Item = Configuration<S>> + '_ {
+    fn iter(&self) -> impl Iterator<Item = Configuration<S>> {
         self.least.iter().flat_map(|((state, must), sets)| {
             sets.iter().map(|may| Configuration {
                 state: state.clone(),

@@ -155,7 +155,7 @@ impl CrossRange {
     }
 
     /// All keys.
-    pub fn names(&self) -> impl Iterator<Item = Bytes> + '_ {
+    pub fn names(&self) -> impl Iterator<Item = Bytes> {
         let names = self.lists.iter().chain(&self.accounts).chain(&self.wallets);
         let names = names.chain(&self.equals).chain(&self.ring);
         names
@@ -165,7 +165,7 @@ impl CrossRange {
     }
 
     /// The records of all keys, near which ranges are split.
-    pub fn records(&self) -> impl Iterator<Item = Bytes> + '_ {
+    pub fn records(&self) -> impl Iterator<Item = Bytes> {
         self.names().map(|name| record_key(Database::new(0), &name))
     }
 

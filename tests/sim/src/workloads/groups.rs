@@ -75,12 +75,12 @@ impl Groups {
     }
 
     /// All keys.
-    pub fn names(&self) -> impl Iterator<Item = Bytes> + '_ {
+    pub fn names(&self) -> impl Iterator<Item = Bytes> {
         self.streams.iter().map(|known| known.name.clone())
     }
 
     /// The records of all keys, near which ranges are split.
-    pub fn records(&self) -> impl Iterator<Item = Bytes> + '_ {
+    pub fn records(&self) -> impl Iterator<Item = Bytes> {
         self.names().map(|name| record_key(Database::new(0), &name))
     }
 

@@ -86,7 +86,7 @@ impl Jobs {
     }
 
     /// All keys.
-    pub fn names(&self) -> impl Iterator<Item = Bytes> + '_ {
+    pub fn names(&self) -> impl Iterator<Item = Bytes> {
         let names = [
             "id", "wait", "done", "0", "1", "2", "version", "copy", "noise",
         ];

@@ -88,7 +88,7 @@ impl JsonMatchAddresses {
         self.positions(address(value)).next().is_some()
     }
 
-    fn positions(&self, address: usize) -> impl Iterator<Item = usize> + '_ {
+    fn positions(&self, address: usize) -> impl Iterator<Item = usize> {
         let from = self.0.partition_point(|it| it.0 < address);
         let equal = self.0[from..].iter().take_while(move |it| it.0 == address);
         equal.map(|it| it.1)

@@ -115,7 +115,7 @@ impl IndexSegment {
     }
 
     /// The documents that have expired, or may have lost a field.
-    pub fn outdated(&self, now_ms: u64) -> impl Iterator<Item = u32> + '_ {
+    pub fn outdated(&self, now_ms: u64) -> impl Iterator<Item = u32> {
         let ids = self.array::<4>(BY_EXPIRY).iter();
         let ids = ids.copied().map(u32::from_le_bytes);
         ids.take_while(move |id| self.header(*id).next_expiry_ms <= now_ms)

@@ -150,7 +150,7 @@ impl<'a> Postings<'a> {
 
 impl Posting<'_> {
     /// Ascending.
-    pub fn positions(&self) -> impl Iterator<Item = usize> + '_ {
+    pub fn positions(&self) -> impl Iterator<Item = usize> {
         let (mut rest, mut position) = (self.gaps, 0);
         (0..self.frequency).map(move |_| {
             position += take_varint(&mut rest);

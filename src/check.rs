@@ -94,14 +94,14 @@ fn identity_and_secrets(options: &NodeOptions) -> anyhow::Result<()> {
     data.check_role(options.role)?;
     let book = AddressBook::open(data.files.clone())?;
     let mut options = options.clone();
-    if let Some(secure) = &options.secure {
-        if !security::check(&options, secure, &data, &book)? {
-            // The start makes the certificates, and those secrets in the directory that are missing.
-            writable_dir("--secure", &secure.dir.0)?;
-            let is_made = |it: &mut PathBuf| it.parent() == Some(&secure.dir.0) && !it.exists();
-            options.requirepass_file.take_if(is_made);
-            options.dynamo_credentials_file.take_if(is_made);
-        }
+    if let Some(secure) = &options.secure
+        && !security::check(&options, secure, &data, &book)?
+    {
+        // The start makes the certificates, and those secrets in the directory that are missing.
+        writable_dir("--secure", &secure.dir.0)?;
+        let is_made = |it: &mut PathBuf| it.parent() == Some(&secure.dir.0) && !it.exists();
+        options.requirepass_file.take_if(is_made);
+        options.dynamo_credentials_file.take_if(is_made);
     }
     password::required(&options)?;
     SignatureVerifier::new(options.dynamo_credentials_file.as_deref()).map(drop)

@@ -16,7 +16,6 @@ use rangekv_router_redis::users::{PasswordHash, Users};
 use rangekv_runtime::cors::AllowedOrigins;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
-use std::future::Future;
 use std::os::fd::OwnedFd;
 use std::pin::pin;
 use std::sync::Arc;

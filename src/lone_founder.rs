@@ -16,7 +16,6 @@ use rangekv_runtime::network_status::is_network_up;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::world::RealWorld;
 use serde::{Deserialize, Serialize};
-use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -14,7 +14,7 @@ use rangekv_runtime::secure::marker;
 use rangekv_runtime::with_causes;
 use rangekv_runtime::worker_threads::damaged_files::{check_movable, is_damage, set_aside};
 use rangekv_runtime::world::RealWorld;
-use std::future::{pending, Future};
+use std::future::pending;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;

@@ -8,7 +8,6 @@ use crate::Result;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use rangekv_proto::StoreId;
-use std::future::Future;
 
 /// A store's error for a question that its release does not know.
 pub const UNKNOWN_CALL: &str = "a call of a newer version of rangekv";

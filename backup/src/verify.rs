@@ -257,10 +257,10 @@ async fn replay_newest(
                 apply(changes, scratch);
                 progress(done, total);
             }
-            if let Some(expected) = expected.filter(|_| full_backup == point.start.object) {
-                if digest(scratch, &expected.excluded)? != *expected {
-                    return Err(wrong("it differs from the cluster's checksums".into()));
-                }
+            if let Some(expected) = expected.filter(|_| full_backup == point.start.object)
+                && digest(scratch, &expected.excluded)? != *expected
+            {
+                return Err(wrong("it differs from the cluster's checksums".into()));
             }
             from = to;
         }

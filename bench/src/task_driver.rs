@@ -10,7 +10,6 @@ use super::workload::{Op, RequestGenerator};
 use super::ThreadBody;
 use bytes::Bytes;
 use std::cell::RefCell;
-use std::future::Future;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::task::{JoinSet, LocalSet};

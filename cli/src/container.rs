@@ -70,15 +70,15 @@ pub fn become_user(user: UnixUser, data_dir: &Path, backups: Option<&Path>) -> R
         )
     })?;
     // A backup that fails must not stop the store. The user may also have the right to write without being the owner.
-    if let Some(dir) = backups.filter(|dir| is_provided(dir)) {
-        if let Err(error) = give(dir, user, &[]) {
-            let path = dir.display();
-            output::note(format_args!(
-                "rangekv: {path} is not given to uid {} ({error}): if backups fail, run \
+    if let Some(dir) = backups.filter(|dir| is_provided(dir))
+        && let Err(error) = give(dir, user, &[])
+    {
+        let path = dir.display();
+        output::note(format_args!(
+            "rangekv: {path} is not given to uid {} ({error}): if backups fail, run \
                  `chown -R {user} {path}` on the machine that holds it",
-                user.uid
-            ));
-        }
+            user.uid
+        ));
     }
     continue_as(user)
 }

@@ -7,7 +7,6 @@ use crate::stream::MaybeTlsStream;
 use crate::tls::{Principal, Protocol, TlsContext, HTTP2};
 use hyper_util::rt::TokioIo;
 use rangekv_proto::internal::internal_client::InternalClient;
-use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,7 +20,6 @@ use crate::socket::Socket;
 use crate::stream::MaybeTlsStream;
 use crate::tls::LINK;
 use rangekv_proto::StoreId;
-use std::future::Future;
 use std::io;
 use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd};

@@ -39,7 +39,7 @@ use rangekv_store::event::{ClockReading, Event};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::Worker;
 use std::collections::BTreeMap;
-use std::future::{pending, Future};
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;

@@ -4,7 +4,6 @@
 //! that meets them [reserves](reserve) that memory, which then counts as used until the request is answered.
 
 use rangekv_proto::reservation::{overhead, Reservation};
-use std::future::Future;
 
 /// Bodies and replies with fewer bytes need no reservation. So small requests are served while large ones take the whole budget.
 pub const FREE_BYTES: usize = 4 << 10;

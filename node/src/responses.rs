@@ -4,7 +4,6 @@ use crate::world::World;
 use parking_lot::Mutex;
 use rangekv_proto::{ReplySink, RequestError, Response};
 use std::collections::VecDeque;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, Notify};

@@ -79,10 +79,10 @@ pub async fn run(node: Arc<Node>, mut own: SecretHashes, reader: PasswordReader)
             let mut records = set.records.clone();
             own.forget_used_start(&records);
             own.publish(&mut records, me, &stores);
-            if records != set.records {
-                if let Err(error) = store(&node, &own).await {
-                    tracing::debug!(%error, "the hashes of this node's secrets are not stored yet");
-                }
+            if records != set.records
+                && let Err(error) = store(&node, &own).await
+            {
+                tracing::debug!(%error, "the hashes of this node's secrets are not stored yet");
             }
             let mut found = own.compare(&node.metadata.latest().records, &stores);
             found.password = unreadable.or(found.password);

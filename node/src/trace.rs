@@ -5,7 +5,6 @@
 use parking_lot::Mutex;
 use rangekv_proto::{RangeId, StoreId, TraceMark};
 use rangekv_router::trace::TracedCalls;
-use std::future::Future;
 use std::sync::Arc;
 
 tokio::task_local! {

@@ -13,7 +13,6 @@ use futures::future::{select, BoxFuture, Either, LocalBoxFuture};
 use rangekv_proto::internal::Heartbeat;
 use rangekv_proto::{RangeId, ReplySink, Request, Response, StoreId};
 use rangekv_store::event::{ClockReading, Event};
-use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::pin::pin;

@@ -247,11 +247,12 @@ impl Operator {
     /// Records that the range is now at `epoch`. A step that was ordered at another epoch counts as
     /// done, whoever made the change.
     fn see(&mut self, now_ms: u64, epoch: Epoch) {
-        if let Some(last) = self.steps.last_mut() {
-            if last.epoch != epoch && last.done_ms.is_none() {
-                last.done_ms = Some(now_ms);
-                self.moved_ms = now_ms;
-            }
+        if let Some(last) = self.steps.last_mut()
+            && last.epoch != epoch
+            && last.done_ms.is_none()
+        {
+            last.done_ms = Some(now_ms);
+            self.moved_ms = now_ms;
         }
     }
 

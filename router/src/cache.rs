@@ -127,10 +127,10 @@ impl Routes {
         if !overlapped.is_empty() && bugs::active(Bug::RangeCacheNeverInvalidated) {
             return false;
         }
-        if let [known] = overlapped {
-            if known.range == descriptor {
-                return leader.is_some_and(|hint| self.set_leader(from, hint));
-            }
+        if let [known] = overlapped
+            && known.range == descriptor
+        {
+            return leader.is_some_and(|hint| self.set_leader(from, hint));
         }
         let is_as_new = |known: &Arc<Route>| age(&known.range) >= age(&descriptor);
         if overlapped.iter().any(is_as_new) {

@@ -6,7 +6,6 @@ use crate::txn::run::TxnResult;
 use crate::txn::work::TxnWork;
 use bytes::Bytes;
 use rangekv_proto::RangeId;
-use std::future::Future;
 use std::ops::Range;
 
 /// The client of the cluster. Each call retries by itself, and ends within a bounded time.

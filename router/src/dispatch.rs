@@ -685,17 +685,17 @@ impl Dispatcher {
     /// Ends a call that was in flight.
     fn end(&mut self, call: RangeCall, result: Result<Bytes, RouterError>) -> CallOutcome {
         let mut range_end = Bytes::new();
-        if let Some(asked) = call.attempts.last {
-            if let Some(stream) = self.streams.get_mut(&asked.range) {
-                range_end = stream.route.range.end.clone();
-                stream.in_flight -= 1;
-                let error = result.as_ref().err();
-                if error.is_none_or(RouterError::may_have_effect) {
-                    stream.accepted = stream.accepted.max(call.attempts.token);
-                }
-                if stream.is_empty() {
-                    self.streams.remove(&asked.range);
-                }
+        if let Some(asked) = call.attempts.last
+            && let Some(stream) = self.streams.get_mut(&asked.range)
+        {
+            range_end = stream.route.range.end.clone();
+            stream.in_flight -= 1;
+            let error = result.as_ref().err();
+            if error.is_none_or(RouterError::may_have_effect) {
+                stream.accepted = stream.accepted.max(call.attempts.token);
+            }
+            if stream.is_empty() {
+                self.streams.remove(&asked.range);
             }
         }
         CallOutcome {

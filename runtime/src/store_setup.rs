@@ -45,7 +45,6 @@ use rangekv_router_redis::settings::{events, SettingValues, BUSY_AFTER};
 use rangekv_store::metrics::Metrics;
 use rangekv_store::reader::LocalReader;
 use rangekv_store::worker::Worker;
-use std::future::Future;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::thread::JoinHandle;

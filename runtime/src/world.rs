@@ -212,10 +212,8 @@ impl LocalMachine for RealMachine {
     }
 
     fn store_report(&self, is_slow: bool) -> Heartbeat {
-        if is_slow {
-            if let Err(error) = try_disk(&self.mailbox, &self.data_dir) {
-                tracing::warn!(%error, "the disk can't be tried");
-            }
+        if is_slow && let Err(error) = try_disk(&self.mailbox, &self.data_dir) {
+            tracing::warn!(%error, "the disk can't be tried");
         }
         let relayed = self.transport.relayed();
         let worker_percent = self.mailbox.busy_percent.load(Ordering::Relaxed);

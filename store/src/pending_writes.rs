@@ -108,10 +108,10 @@ impl PendingWrites {
 
     /// The entry at `index`, which wrote `key`, is applied.
     pub fn applied(&mut self, key: &[u8], index: u64) {
-        if self.proposed.get(key).is_some_and(|w| w.index <= index) {
-            if let Some((key, old)) = self.proposed.remove_entry(key) {
-                self.proposed_bytes -= record_bytes(&key, &old.value);
-            }
+        if self.proposed.get(key).is_some_and(|w| w.index <= index)
+            && let Some((key, old)) = self.proposed.remove_entry(key)
+        {
+            self.proposed_bytes -= record_bytes(&key, &old.value);
         }
     }
 

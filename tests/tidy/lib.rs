@@ -558,13 +558,13 @@ fn our_dependencies(manifest: &str) -> Vec<String> {
     for line in manifest.lines() {
         if line.starts_with('[') {
             section = line.trim();
-        } else if let Some(rest) = line.strip_prefix("rangekv-") {
-            if section == "[dependencies]" {
-                let end = rest
-                    .find(|c: char| !c.is_alphanumeric() && c != '-')
-                    .unwrap_or(rest.len());
-                found.push(rest[..end].replace('-', "/"));
-            }
+        } else if let Some(rest) = line.strip_prefix("rangekv-")
+            && section == "[dependencies]"
+        {
+            let end = rest
+                .find(|c: char| !c.is_alphanumeric() && c != '-')
+                .unwrap_or(rest.len());
+            found.push(rest[..end].replace('-', "/"));
         }
     }
     found

@@ -132,10 +132,10 @@ impl LogShipper {
                 records: state.records,
             };
             // It was not in range 1 when the last consistent point was taken, so its flush had not begun.
-            if let Some(earlier) = known.and(self.flushes.last_restore_point) {
-                if !precede(entries::states(&self.last_point), &point) {
-                    self.sink.writer.name_flush_point(id, earlier);
-                }
+            if let Some(earlier) = known.and(self.flushes.last_restore_point)
+                && !precede(entries::states(&self.last_point), &point)
+            {
+                self.sink.writer.name_flush_point(id, earlier);
             }
             self.flushes
                 .ahead

@@ -36,7 +36,6 @@ use rangekv_proto::StoreId;
 use rangekv_router::client::{each_range, RangeIterator};
 use rangekv_store::meta::USER_END;
 use std::collections::BTreeMap;
-use std::future::Future;
 
 /// Loads that are under way at the same time.
 const LOADS_MAX: usize = 16;

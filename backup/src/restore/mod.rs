@@ -129,10 +129,10 @@ async fn find_again(
     record: &Restore,
 ) -> Result<(RestorePoint, ObjectSizes)> {
     let (listing, end) = (archive.list(0).await?, record.end.unwrap_or_default());
-    if listing.contains_key(&end.object) {
-        if let Some((holder, point)) = point_at(archive, end, record.point_ms).await? {
-            return Ok((archive.complete(&holder, point).await?, listing));
-        }
+    if listing.contains_key(&end.object)
+        && let Some((holder, point)) = point_at(archive, end, record.point_ms).await?
+    {
+        return Ok((archive.complete(&holder, point).await?, listing));
     }
     find(site, archive, Some(record.point_ms)).await
 }

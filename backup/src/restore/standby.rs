@@ -152,11 +152,11 @@ async fn catch_up(
             advance(site, archive, loader, found, observer).await
         };
         let loaded = newest.await;
-        if let Err(Error::Object { last_point_ms, .. }) = loaded {
-            if last_point_ms.is_some_and(|ms| !is_at(loader, ms)) {
-                let found = find(site, archive, last_point_ms).await?;
-                advance(site, archive, loader, found, observer).await?;
-            }
+        if let Err(Error::Object { last_point_ms, .. }) = loaded
+            && last_point_ms.is_some_and(|ms| !is_at(loader, ms))
+        {
+            let found = find(site, archive, last_point_ms).await?;
+            advance(site, archive, loader, found, observer).await?;
         }
         loaded?;
     }

@@ -30,7 +30,6 @@ use rangekv_backup::Error as BackupError;
 use rangekv_model_redis::rdb::file::RdbFileError;
 use rangekv_store::engine::StateEngine;
 use serde_json::Value as Json;
-use std::future::Future;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;

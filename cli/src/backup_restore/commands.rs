@@ -30,7 +30,6 @@ use rangekv_runtime::with_causes;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use serde_json::{json, Value as Json};
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::path::Path;
 use std::process::ExitCode;
 use std::rc::Rc;

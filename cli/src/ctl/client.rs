@@ -234,10 +234,10 @@ async fn ask(
                 return Err(AdminError::Refused(format!("{about} ({code:?})")));
             }
             sent |= status.code() != Code::Unavailable;
-            if let Some(leader) = hint(&status).filter(|leader| !endpoints.contains(leader)) {
-                if endpoint != leader {
-                    turn.push(leader);
-                }
+            if let Some(leader) = hint(&status).filter(|leader| !endpoints.contains(leader))
+                && endpoint != leader
+            {
+                turn.push(leader);
             }
             failures.push(about(&endpoint, &status));
         }

@@ -7,7 +7,6 @@ use flate2::write::GzEncoder;
 use futures::future::join_all;
 use rangekv_node::admin::wire::NodeDiagnostics;
 use rangekv_node::admin::wire::{ClusterOverview, CtlCommand};
-use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 

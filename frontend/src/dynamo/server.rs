@@ -23,7 +23,6 @@ use rangekv_runtime::memory::MemoryBudgets;
 use rangekv_runtime::running_node::{why_waiting, LocalStoreHandle, RunningNode};
 use rangekv_runtime::trace::Tracer;
 use std::convert::Infallible;
-use std::future::Future;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;

@@ -22,7 +22,6 @@ use rangekv_proto::RangeId;
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use rangekv_runtime::world::{passed_on, PASSED_ON};
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,6 @@
 use parking_lot::Mutex;
 use rangekv_node::admin::failure::AdminError;
 use std::collections::VecDeque;
-use std::future::Future;
 use std::time::Duration;
 use tokio::sync::watch;
 

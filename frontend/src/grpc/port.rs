@@ -20,7 +20,6 @@ use rangekv_proto::backup::backup_server::BackupServer;
 use rangekv_proto::internal::internal_server::InternalServer;
 use rangekv_proto::FILE_DESCRIPTOR_SET;
 use rangekv_runtime::running_node::LocalStoreHandle;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;

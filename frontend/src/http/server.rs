@@ -22,7 +22,6 @@ use rangekv_net::stream::MaybeTlsStream;
 use rangekv_router::write_pacer::WritePacer;
 use rangekv_router_redis::metrics::FrontendMetrics;
 use std::convert::Infallible;
-use std::future::Future;
 use std::io;
 use std::pin::{pin, Pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -26,7 +26,6 @@ use rangekv_runtime::running_node::{why_waiting, LocalStoreHandle, RunningNode};
 use rangekv_runtime::secure::access::Caller;
 use rangekv_runtime::trace::Tracer;
 use serde_json::{json, Map, Value};
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -379,11 +379,11 @@ fn operate(
         return Ok(OperationResult::Invalid(why));
     }
     let parse = |text: &str| parse_condition(ExpressionKind::Condition, text, &placeholders);
-    if let Some(wanted) = parsed(&e.condition, parse)? {
-        if !condition::holds(&wanted, old.as_ref().unwrap_or(&Item::new())) {
-            let shown = old.filter(|_| one.want_failed);
-            return Ok(OperationResult::ConditionFailed(shown));
-        }
+    if let Some(wanted) = parsed(&e.condition, parse)?
+        && !condition::holds(&wanted, old.as_ref().unwrap_or(&Item::new()))
+    {
+        let shown = old.filter(|_| one.want_failed);
+        return Ok(OperationResult::ConditionFailed(shown));
     }
     let mut new = None;
     match one.verb {

@@ -114,12 +114,12 @@ impl CommandCall<'_, '_> {
             hash_expiry::remove_due(self, key, &hash, usize::MAX);
             value = self.txn.get(key).map(ValueRecord::parse);
         }
-        if value.is_none() {
-            if let Ok(at) = self.reported_if_missing.binary_search(key) {
-                // A handler may read a key again.
-                self.reported_if_missing.remove(at);
-                self.notify_key(EventClasses::MISS, "keymiss", key);
-            }
+        if value.is_none()
+            && let Ok(at) = self.reported_if_missing.binary_search(key)
+        {
+            // A handler may read a key again.
+            self.reported_if_missing.remove(at);
+            self.notify_key(EventClasses::MISS, "keymiss", key);
         }
         self.txn.count(KeyLookupCounts {
             all: u32::from(!self.writes),

@@ -21,7 +21,6 @@ use crate::link;
 use crate::stream::MaybeTlsStream;
 use crate::tls::LINK;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 use tokio::io::{copy_buf, split, AsyncReadExt, AsyncWriteExt, BufReader};

@@ -12,7 +12,6 @@ use rangekv_proto::hex::unhex;
 use rangekv_proto::internal::CtlReply;
 use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
 use serde::Serialize;
-use std::future::Future;
 use std::sync::Arc;
 
 /// The answer to `command`, in JSON. The frontend has checked the caller's role. `report` runs only if this node's report is asked for.

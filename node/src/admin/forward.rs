@@ -18,7 +18,6 @@ use rangekv_pd::leader::DriverLeaderState;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{RequestError, StoreId};
 use serde::de::DeserializeOwned;
-use std::future::Future;
 use std::time::Duration;
 use tonic::{Code, Status};
 

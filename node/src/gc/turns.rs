@@ -1,7 +1,6 @@
 //! Bounds how much of the store's time garbage collection takes from clients.
 
 use crate::world::World;
-use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::Semaphore;

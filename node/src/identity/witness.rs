@@ -345,10 +345,10 @@ pub async fn introduce(
 /// Takes in the answer of `store` to a ping, which was sent when its mark was `before`. A run that has gone back is shown its mark.
 pub(crate) async fn note_ping(node: &Node, store: StoreId, before: Option<RunMark>, answer: Bytes) {
     let has_gone_back = node.membership.witness.note_progress(store, before, answer);
-    if let Some(peer) = has_gone_back.then(|| node.book.peer(store)).flatten() {
-        if let Err(status) = introduce(&*node.world, &node.membership, peer).await {
-            tracing::warn!(%store, %status, "a store has gone back, and can't be told so");
-        }
+    if let Some(peer) = has_gone_back.then(|| node.book.peer(store)).flatten()
+        && let Err(status) = introduce(&*node.world, &node.membership, peer).await
+    {
+        tracing::warn!(%store, %status, "a store has gone back, and can't be told so");
     }
 }
 

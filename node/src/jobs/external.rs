@@ -227,11 +227,11 @@ pub async fn answer(
             Ok(Absent)
         }
         (_, Some(execution)) => {
-            if order == Watch {
-                if let Some(result) = node.world.timeout(WATCH_TIME, execution.result).await {
-                    all.lock().remove(id);
-                    return Ok(Ended(result));
-                }
+            if order == Watch
+                && let Some(result) = node.world.timeout(WATCH_TIME, execution.result).await
+            {
+                all.lock().remove(id);
+                return Ok(Ended(result));
             }
             let progress = execution.progress.lock().clone();
             Ok(Running(progress))

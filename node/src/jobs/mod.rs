@@ -30,7 +30,6 @@ use parking_lot::Mutex;
 use rangekv_proto::StoreId;
 use specs::{JobKind, JobSpec};
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;

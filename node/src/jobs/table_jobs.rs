@@ -16,7 +16,6 @@ use rangekv_router::client::each_range;
 use rangekv_router_dynamo::backend::Backend;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::{streams, table_maintenance};
-use std::future::Future;
 use std::time::Duration;
 
 /// Longest pause after a scan over a table whose items expire.

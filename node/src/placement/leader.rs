@@ -16,7 +16,6 @@ use rangekv_proto::internal::{Heartbeat, PlacementReply, PlacementState};
 use rangekv_proto::{ReplySink, RequestError, Response, StoreId, PLACEMENT_RANGE};
 use rangekv_router::control::PLACEMENT_VERSION;
 use rangekv_store::shared::StoreShared;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;

@@ -30,10 +30,10 @@ impl Node {
         let cell = self.shared.cell(order.range);
         let route = cell.and_then(|cell| cell.route());
         let range = &route.ok_or("this store has no replica of the range")?.range;
-        if let PlannedStep::Split(key) = &mut order.step {
-            if key.is_empty() {
-                *key = self.middle(range).await?;
-            }
+        if let PlannedStep::Split(key) = &mut order.step
+            && key.is_empty()
+        {
+            *key = self.middle(range).await?;
         }
         if let PlannedStep::Change(changes) = &order.step {
             majority::prove_change(self, order.range, changes).await?;

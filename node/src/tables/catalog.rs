@@ -98,10 +98,10 @@ impl TableCatalogCache {
         let asked = client.world.uptime();
         let _alone = self.reading.lock().await;
         // Read by somebody else since we asked.
-        if let Some((at, tables)) = &*self.known.lock() {
-            if *at >= asked {
-                return Ok(tables.clone());
-            }
+        if let Some((at, tables)) = &*self.known.lock()
+            && *at >= asked
+        {
+            return Ok(tables.clone());
         }
         if let Some((_, error)) = self.failed.lock().as_ref().filter(|(at, _)| *at >= asked) {
             return Err(error.clone());

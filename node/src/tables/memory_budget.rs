@@ -6,7 +6,6 @@ use rangekv_model_dynamo::stream::ItemChangeRecord;
 use rangekv_model_dynamo::value::{item_values, Item};
 use rangekv_proto::reservation::{copies, overhead};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
-use std::future::Future;
 
 tokio::task_local! {
     /// Whether the current request makes a tree of JSON of the items that it reads.

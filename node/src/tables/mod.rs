@@ -26,7 +26,6 @@ use rangekv_router_dynamo::backend::{self, Backend, CrossRangeHints};
 use rangekv_router_dynamo::error::DynamoError;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -14,7 +14,6 @@ use rangekv_router::retry::RouterError;
 use rangekv_router::txn::expiring_set::ExpiringSet;
 use rangekv_router::txn::work::TxnWork;
 use rangekv_router::txn::TxnFailure;
-use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
 

@@ -25,7 +25,6 @@ use rangekv_net::audit::AuditOutcome;
 use rangekv_net::poll::ports::PolledSockets;
 use rangekv_net::stream::MaybeTlsStream;
 use rangekv_router::stores::StoreSender;
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

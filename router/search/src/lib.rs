@@ -39,7 +39,6 @@ use rangekv_proto::{RangeId, StoreId, UserNameHash};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::retry::RouterError;
 use statistics::{is_close, TermStatsCache, TermStatsKeys};
-use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 pub use catalog_sync::follow_catalogs;

@@ -7,7 +7,6 @@ use crate::{Result, RunningSearch, SearchNode, NO_MEMORY};
 use futures::future::{select, Either};
 use rangekv_model::{memory, meter};
 use rangekv_model_search::{args, guard};
-use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -122,10 +122,10 @@ impl SingleCall {
         now_ms: u64,
         stores: &dyn StoreSender,
     ) -> Option<Result<Bytes, RouterError>> {
-        if bugs::active(Bug::SingleWriteRepeated) {
-            if let Err(RequestError::OutcomeUnknown(why)) = response {
-                response = Err(RequestError::Unavailable(why));
-            }
+        if bugs::active(Bug::SingleWriteRepeated)
+            && let Err(RequestError::OutcomeUnknown(why)) = response
+        {
+            response = Err(RequestError::Unavailable(why));
         }
         match self.dispatcher.on_response(token, response, now_ms, stores) {
             Some(outcome) => Some(outcome.result),

@@ -12,7 +12,6 @@ use rangekv_backup::archive::EncryptionKeys;
 use rangekv_backup::environment::{ArchiveStorage, CallFuture};
 use rangekv_transfer::export::ObjectStoreDir;
 use std::fs::Metadata;
-use std::future::Future;
 use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

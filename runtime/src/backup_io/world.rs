@@ -3,7 +3,6 @@
 use crate::clock;
 use futures::future::LocalBoxFuture;
 use rangekv_backup::environment::{BackupEnvironment, CallFuture};
-use std::future::Future;
 use std::time::Duration;
 use tokio::time::timeout;
 

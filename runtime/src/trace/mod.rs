@@ -26,7 +26,6 @@ use rangekv_proto::TraceMark;
 use rangekv_router::trace::AnsweredTrace;
 use rangekv_store::trace::{ElectionTrace, RequestTimings};
 use spans::{root, unix, RootSpan};
-use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

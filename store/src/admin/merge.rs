@@ -448,11 +448,11 @@ impl Replica {
         let mut d = self.expect_descriptor().clone();
         // This range was never frozen, because it absorbs another range itself. That merge
         // goes on: this new version must not look like its end.
-        if let Some(MergeRole::Absorbing { own_epoch, .. }) = &mut self.merges.current {
-            if *own_epoch == d.epoch {
-                own_epoch.version += 1;
-                self.persist_merging(self.merges.current.clone(), round);
-            }
+        if let Some(MergeRole::Absorbing { own_epoch, .. }) = &mut self.merges.current
+            && *own_epoch == d.epoch
+        {
+            own_epoch.version += 1;
+            self.persist_merging(self.merges.current.clone(), round);
         }
         d.epoch.version += 1;
         meta::put_descriptor(&mut round.batch, self.id, &d);

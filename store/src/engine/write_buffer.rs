@@ -297,10 +297,10 @@ impl<E: StateEngine> View for BufferedEngine<E> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        if self.keyspaces.load(Ordering::Acquire) != 0 {
-            if let Some(value) = self.memtables.lock().get(key) {
-                return value.as_deref().map(Bytes::copy_from_slice);
-            }
+        if self.keyspaces.load(Ordering::Acquire) != 0
+            && let Some(value) = self.memtables.lock().get(key)
+        {
+            return value.as_deref().map(Bytes::copy_from_slice);
         }
         self.engine.get(key)
     }

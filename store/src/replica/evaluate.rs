@@ -98,10 +98,10 @@ pub(super) fn is_read_only(waiter: &ReceivedRequest) -> bool {
 impl Replica {
     /// Handles a request. Its response goes to the waiter's sink, now or later.
     pub fn request(&mut self, ctx: &mut ReplicaContext<'_>, waiter: ReceivedRequest) {
-        if let RequestBody::Admin(command) = &waiter.request.body {
-            if let Some(reply) = self.own_reply(ctx, command) {
-                return waiter.complete(Ok(reply));
-            }
+        if let RequestBody::Admin(command) = &waiter.request.body
+            && let Some(reply) = self.own_reply(ctx, command)
+        {
+            return waiter.complete(Ok(reply));
         }
         if let RequestBody::Outcome { id, term } = waiter.request.body {
             return self.tell_outcome(ctx, waiter, id, term);
@@ -431,12 +431,12 @@ impl Replica {
             return;
         };
         let written = WholeOrChunked::new(writes, Some(&**model), WriteLimits::of(ctx.config));
-        if let WholeOrChunked::InChunks(chunks) = &written {
-            if !read_only && self.yields(ctx.now) {
-                let mut touched = chunks.touched();
-                read_write_set::name(&**model, &command, LockAccess::Read, &mut touched);
-                return self.wait_behind(ctx, waiter, touched, true);
-            }
+        if let (WholeOrChunked::InChunks(chunks), false) = (&written, read_only)
+            && self.yields(ctx.now)
+        {
+            let mut touched = chunks.touched();
+            read_write_set::name(&**model, &command, LockAccess::Read, &mut touched);
+            return self.wait_behind(ctx, waiter, touched, true);
         }
         let writes = !written.is_empty();
         ctx.metrics.activity.observe(&**model, seed, served(writes));

@@ -194,13 +194,13 @@ impl Checks {
         let was_quiesced = was.is_some_and(|was| was.quiesced);
         self.quiesced += u64::from(is.is_leader && is.quiesced && !was_quiesced);
         self.woken += u64::from(was_quiesced && !is.quiesced);
-        if let Some(was) = was {
-            if is.term < was.term || is.committed < was.committed || is.applied < was.applied {
-                return Err(format!(
-                    "node {node} {} went back in range {}: {was:?} → {is:?}",
-                    is.replica, group.range
-                ));
-            }
+        if let Some(was) = was
+            && (is.term < was.term || is.committed < was.committed || is.applied < was.applied)
+        {
+            return Err(format!(
+                "node {node} {} went back in range {}: {was:?} → {is:?}",
+                is.replica, group.range
+            ));
         }
         if is.is_leader {
             self.check_leader(group)?;

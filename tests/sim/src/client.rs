@@ -391,19 +391,19 @@ impl Client {
         let routes_changed = self.routes.on_error(&asked, error);
         let op = self.busy.as_mut().expect("an operation was refused");
         op.attempt = None;
-        if let (RequestError::OutcomeUnknown(why), Some((id, sent_at))) = (error, op.named) {
-            if let Some(route) = self.routes.lookup(&op.record) {
-                let sent_ms = sent_at / MS;
-                op.ambiguous_result = Some(AmbiguousWrite::new(
-                    &self.names,
-                    id,
-                    asked,
-                    sent_ms,
-                    route,
-                    why,
-                ));
-                return Step::Wait(now);
-            }
+        if let (RequestError::OutcomeUnknown(why), Some((id, sent_at))) = (error, op.named)
+            && let Some(route) = self.routes.lookup(&op.record)
+        {
+            let sent_ms = sent_at / MS;
+            op.ambiguous_result = Some(AmbiguousWrite::new(
+                &self.names,
+                id,
+                asked,
+                sent_ms,
+                route,
+                why,
+            ));
+            return Step::Wait(now);
         }
         op.asked_before = Some(asked.store);
         // Treat an unknown outcome as a refusal if the operation may be sent again.

@@ -609,14 +609,13 @@ impl Cluster {
     fn happen(&mut self, event: Event) -> Result<(), String> {
         let now = self.schedule.now();
         // A paused process receives its events when it continues.
-        if let Some(node) = event_node(&event) {
-            if let Some(process) = &self.nodes[node].process {
-                if process.paused_until > now {
-                    let resume = process.paused_until;
-                    self.schedule.at(resume, event);
-                    return Ok(());
-                }
-            }
+        if let Some(node) = event_node(&event)
+            && let Some(process) = &self.nodes[node].process
+            && process.paused_until > now
+        {
+            let resume = process.paused_until;
+            self.schedule.at(resume, event);
+            return Ok(());
         }
         match event {
             Event::Round { node, incarnation } => self.round(node, incarnation)?,
@@ -715,10 +714,10 @@ impl Cluster {
             self.trace_frame(from, to, &envelopes);
         }
         // A store may run only for a moment between two checks of the other.
-        if let Some(process) = &mut self.nodes[to].process {
-            if self.net.is_open(to, from) {
-                process.reached_others_at = self.schedule.now();
-            }
+        if let Some(process) = &mut self.nodes[to].process
+            && self.net.is_open(to, from)
+        {
+            process.reached_others_at = self.schedule.now();
         }
         let from = self.nodes[from].store;
         self.deliver(to, StoreEvent::Raft { from, envelopes });

@@ -97,11 +97,11 @@ impl Cluster {
             .runtime
             .run(machine.clock.read(now), machine.sync_mean);
         program.alarms.retain(|at| *at > now);
-        if let Some(at) = timer.map(|mono_ns| machine.clock.when(mono_ns)) {
-            if program.alarms.iter().all(|set| at < *set) {
-                program.alarms.push(at);
-                self.schedule.at(at, Event::Alarm { node });
-            }
+        if let Some(at) = timer.map(|mono_ns| machine.clock.when(mono_ns))
+            && program.alarms.iter().all(|set| at < *set)
+        {
+            program.alarms.push(at);
+            self.schedule.at(at, Event::Alarm { node });
         }
         for effect in effects {
             if self.nodes[node].program.is_some() {

@@ -142,11 +142,11 @@ impl RedisImporter<'_> {
         if self.options.follows && self.options.compares {
             let mut first = server.connect(&topology.shards[0].host, &process.stop)?;
             // A Redis Cluster checks the right before the slot.
-            if let Err(Error::Refused(why)) = first.call(&[b"DUMP", b"rangekv:no-such-key"]) {
-                if !why.contains("MOVED") {
-                    let why = format!("{why}. Allow DUMP, or the cut-over will need --force");
-                    process.warn(&why);
-                }
+            if let Err(Error::Refused(why)) = first.call(&[b"DUMP", b"rangekv:no-such-key"])
+                && !why.contains("MOVED")
+            {
+                let why = format!("{why}. Allow DUMP, or the cut-over will need --force");
+                process.warn(&why);
             }
         }
         Ok(Some(topology))

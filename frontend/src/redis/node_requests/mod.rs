@@ -18,7 +18,6 @@ use rangekv_router::retry::RouterError;
 use rangekv_router_redis::session::LocalNodeTask;
 use rangekv_runtime::running_node::RunningNode;
 use rustix::process::Signal;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;

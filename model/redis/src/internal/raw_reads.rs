@@ -180,15 +180,14 @@ pub(crate) fn evaluate_named(call: &mut CommandCall) -> CommandResult {
             continue;
         };
         let record = metadata_record(call, &key, &value)?;
-        if let (ValueKind::Hash, Some([b'+', field @ ..])) = (value.kind, field.map(|f| &f[..])) {
-            if let Some(meta) =
+        if let (ValueKind::Hash, Some([b'+', field @ ..])) = (value.kind, field.map(|f| &f[..]))
+            && let Some(meta) =
                 CollectionMeta::parse(&value).filter(|meta| meta.version != NO_VERSION)
-            {
-                let element = Collection::new(key.clone(), meta).member_key(field);
-                if let Some(value) = call.txn.get(&element) {
-                    bytes += element.len() + value.len();
-                    found.insert(element.into(), value);
-                }
+        {
+            let element = Collection::new(key.clone(), meta).member_key(field);
+            if let Some(value) = call.txn.get(&element) {
+                bytes += element.len() + value.len();
+                found.insert(element.into(), value);
             }
         }
         let small = Collection::parse(&key, &value);

@@ -240,10 +240,8 @@ impl LuaPatternMatcher<'_> {
             let is_match = self.fits_at(at, p, end);
             match self.pattern.get(end) {
                 Some(b'?') => {
-                    if is_match {
-                        if let Some(found) = self.matches(at + 1, end + 1)? {
-                            return Ok(Some(found));
-                        }
+                    if is_match && let Some(found) = self.matches(at + 1, end + 1)? {
+                        return Ok(Some(found));
                     }
                     p = end + 1;
                 }

@@ -209,10 +209,10 @@ impl IndexShard {
             };
             let goes_on = || !self.is_dropped.load(Relaxed);
             let merged = merge.run(schema, &indexes.storage, &goes_on)?;
-            if let Some(state) = self.wait().as_mut() {
-                if let Some(contents) = state.contents.with_merged(merged) {
-                    (state.contents, state.latest) = (contents, None);
-                }
+            if let Some(state) = self.wait().as_mut()
+                && let Some(contents) = state.contents.with_merged(merged)
+            {
+                (state.contents, state.latest) = (contents, None);
             }
             Ok(true)
         })

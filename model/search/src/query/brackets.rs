@@ -65,14 +65,14 @@ impl<'a> QueryParser<'a> {
             return Ok(None);
         }
         let words = self.words_in_brackets()?;
-        if let [keyword, radius, vector] = words[..] {
-            if keyword.eq_ignore_ascii_case(b"vector_range") {
-                let radius = float(&self.resolved(radius)?)
-                    .filter(|it| *it >= 0.0)
-                    .ok_or_else(|| self.error("the radius is no number from 0 on"))?;
-                let probe = self.probe(name, vector)?;
-                return Ok(Some(QueryNode::Within { probe, radius }));
-            }
+        if let [keyword, radius, vector] = words[..]
+            && keyword.eq_ignore_ascii_case(b"vector_range")
+        {
+            let radius = float(&self.resolved(radius)?)
+                .filter(|it| *it >= 0.0)
+                .ok_or_else(|| self.error("the radius is no number from 0 on"))?;
+            let probe = self.probe(name, vector)?;
+            return Ok(Some(QueryNode::Within { probe, radius }));
         }
         let bounds = words.chunk_by(|word, _| *word == b"(");
         let values = bounds

@@ -180,10 +180,11 @@ impl RedisClientConnection {
         let now_ms = now_us / 1000;
         let left_over = self.session.replies().len();
         // The next bytes may complete a large command.
-        if self.buffer.len() > ClientHandle::LARGE_BYTES && self.ready.read {
-            if let Some(next) = self.end_if_memory_is_short() {
-                return Ok(next);
-            }
+        if self.buffer.len() > ClientHandle::LARGE_BYTES
+            && self.ready.read
+            && let Some(next) = self.end_if_memory_is_short()
+        {
+            return Ok(next);
         }
         self.session.begin_turn(now_us);
         let mut executed = self.execute_buffered(now_ms, stores);
@@ -223,10 +224,11 @@ impl RedisClientConnection {
         let written = self.replies_bytes.saturating_sub(unsent);
         let held = self.buffer.len() + self.session.memory_bytes() + written;
         let has_grown = held > std::mem::replace(&mut self.held_bytes, held);
-        if held > ClientHandle::LARGE_BYTES && has_grown {
-            if let Some(next) = self.end_if_memory_is_short() {
-                return Ok(next);
-            }
+        if held > ClientHandle::LARGE_BYTES
+            && has_grown
+            && let Some(next) = self.end_if_memory_is_short()
+        {
+            return Ok(next);
         }
         let unsent = self.session.replies().len();
         let unexecuted = self.buffer.len() + self.session.upload_bytes();

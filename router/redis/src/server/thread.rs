@@ -179,11 +179,11 @@ impl ServerThread {
         }
         // A timer is set only if the current one would go off too late. Most deadlines are met, so
         // the timer of the first command serves all commands of the seconds after it.
-        if let Some(at_ms) = connection.next_timer() {
-            if connection.timer_at_ms.is_none_or(|set_ms| at_ms < set_ms) {
-                connection.timer_at_ms = Some(at_ms);
-                self.timers.push(Reverse((at_ms, id)));
-            }
+        if let Some(at_ms) = connection.next_timer()
+            && connection.timer_at_ms.is_none_or(|set_ms| at_ms < set_ms)
+        {
+            connection.timer_at_ms = Some(at_ms);
+            self.timers.push(Reverse((at_ms, id)));
         }
     }
 

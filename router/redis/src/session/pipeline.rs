@@ -483,11 +483,12 @@ impl Pipeline {
         let done = (self.first, entry.context, entry.began_us, reply);
         self.held_bytes -= entry.bytes;
         self.awaited_bytes -= entry.awaited_bytes;
-        if let Some(PendingCommand { args, .. }) = &mut entry.command {
-            if args.capacity() <= SPARE_ARGS_MAX && self.spare_args.len() < SPARES_MAX {
-                args.clear();
-                self.spare_args.push(std::mem::take(args));
-            }
+        if let Some(PendingCommand { args, .. }) = &mut entry.command
+            && args.capacity() <= SPARE_ARGS_MAX
+            && self.spare_args.len() < SPARES_MAX
+        {
+            args.clear();
+            self.spare_args.push(std::mem::take(args));
         }
         self.entries.pop_front();
         self.first += 1;

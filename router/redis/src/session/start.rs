@@ -72,10 +72,10 @@ impl Session {
         if self.is_held(spec, &command.args, now_ms) {
             return Waiting;
         }
-        if !self.telemetry.deleting.is_empty() {
-            if let Some(stage) = self.await_flush_point(command) {
-                return stage;
-            }
+        if !self.telemetry.deleting.is_empty()
+            && let Some(stage) = self.await_flush_point(command)
+        {
+            return stage;
         }
         if command.context.is_tracked {
             self.remember(command);
@@ -126,10 +126,10 @@ impl Session {
             if !self.pipeline.may_write(command, &record_keys) {
                 return Waiting;
             }
-            if spec.flags.contains(CommandFlags::BLOCKING) {
-                if let Some(stage) = BlockedWait::before_try(self, command, now_ms) {
-                    return stage;
-                }
+            if spec.flags.contains(CommandFlags::BLOCKING)
+                && let Some(stage) = BlockedWait::before_try(self, command, now_ms)
+            {
+                return stage;
             }
             let pushed = self.last_write.take().map(|it| it.pushed);
             self.last_write = Some(LastWrite {

@@ -91,10 +91,10 @@ impl RocksEngine {
     /// To be called about once a second.
     pub(super) fn tune_if_due(&self) {
         let tuning = &mut *self.tuning.lock();
-        if tuning.seconds.is_multiple_of(PERIOD_SECONDS) {
-            if let Err(error) = self.tune(tuning) {
-                tracing::warn!(%error, "tuning the state engine");
-            }
+        if tuning.seconds.is_multiple_of(PERIOD_SECONDS)
+            && let Err(error) = self.tune(tuning)
+        {
+            tracing::warn!(%error, "tuning the state engine");
         }
         tuning.seconds += 1;
     }

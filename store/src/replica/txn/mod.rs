@@ -334,11 +334,11 @@ impl Replica {
         lead.ready = true;
         let lease_from_ns = std::mem::take(&mut lead.lease_from_ns);
         // invalidated-or-taken-over
-        if let Some((wanted, d)) = ctx.notices.zip(self.descriptor.as_ref()) {
-            if wanted.wants_lock_keys() {
-                let bounds = notices::bounds(&d.start, &d.end);
-                wanted.sink().complete(notices::TAKEN_OVER, Ok(bounds));
-            }
+        if let Some((wanted, d)) = ctx.notices.zip(self.descriptor.as_ref())
+            && wanted.wants_lock_keys()
+        {
+            let bounds = notices::bounds(&d.start, &d.end);
+            wanted.sink().complete(notices::TAKEN_OVER, Ok(bounds));
         }
         if !bugs::active(Bug::LocksNotRead) {
             self.read_locks(ctx);

@@ -336,10 +336,9 @@ impl<M: Model> Search<'_, M> {
                 && self.model.unseen(p)
                 && self.history[p].after != Some(write)
                 && self.may_come_next(c, p)
+                && let Err(at) = c.must.binary_search(&p)
             {
-                if let Err(at) = c.must.binary_search(&p) {
-                    c.must.insert(at, p);
-                }
+                c.must.insert(at, p);
             }
         }
     }

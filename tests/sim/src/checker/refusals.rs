@@ -45,11 +45,11 @@ impl Refusals {
     /// A store answers the request with this token.
     pub fn answered(&mut self, token: u64, response: &Response) -> Result<(), String> {
         let answer = || wire::answer(response.clone());
-        if let Some(probed) = self.probes.remove(&token) {
-            if matches!(answer(), Ok(Answer::State(state)) if state.kind() == Known::Refused) {
-                for (participant, is_refused) in self.prepares.values_mut() {
-                    *is_refused |= *participant == probed;
-                }
+        if let Some(probed) = self.probes.remove(&token)
+            && matches!(answer(), Ok(Answer::State(state)) if state.kind() == Known::Refused)
+        {
+            for (participant, is_refused) in self.prepares.values_mut() {
+                *is_refused |= *participant == probed;
             }
         }
         match self.prepares.remove(&token) {

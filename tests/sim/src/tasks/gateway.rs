@@ -35,7 +35,6 @@ use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::{answer, target_of, CallerContext};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::Arc;
 
 /// What a task waits for.
@@ -280,15 +279,14 @@ impl ClusterClient for TaskGateway {
         self.stumble().await;
         let reply = self.call(Call::Ask(GatewayRequest::Command(sent.clone())));
         let reply = reply.await.map_err(router_error)?;
-        if sent.evaluator == EvaluatorId::DYNAMO {
-            if let DynamoReply::Failed(why) =
+        if sent.evaluator == EvaluatorId::DYNAMO
+            && let DynamoReply::Failed(why) =
                 DynamoReply::decode(&reply).expect("a reply of this version")
-            {
-                panic!(
-                    "{:?} has failed: {why}",
-                    DynamoCommand::decode(&sent.command)
-                );
-            }
+        {
+            panic!(
+                "{:?} has failed: {why}",
+                DynamoCommand::decode(&sent.command)
+            );
         }
         Ok(reply)
     }

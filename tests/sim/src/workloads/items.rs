@@ -209,11 +209,11 @@ impl<V: View + Send + Sync> Evaluator for Items<V> {
             txn.extend(blind.into_writes());
             return reply;
         }
-        if crate::bugs::is_planted("token_forgotten") {
-            if let Some(DynamoCommand::Claim(all, _)) = DynamoCommand::decode(command) {
-                let command = DynamoCommand::All(all).encode();
-                return DynamoModel.evaluate(context, &command, txn);
-            }
+        if crate::bugs::is_planted("token_forgotten")
+            && let Some(DynamoCommand::Claim(all, _)) = DynamoCommand::decode(command)
+        {
+            let command = DynamoCommand::All(all).encode();
+            return DynamoModel.evaluate(context, &command, txn);
         }
         DynamoModel.evaluate(context, command, txn)
     }

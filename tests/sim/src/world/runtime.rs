@@ -20,7 +20,6 @@ use rangekv_node::world::{DataDirFiles, LocalTask, World};
 use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};
 use rangekv_store::event::{ClockReading, Event};
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::pin::Pin;
@@ -143,14 +142,13 @@ impl Runtime {
             };
             ready.remove(&id);
             drop(state);
-            if let Some((task, waker)) = self.tasks.get_mut(&id) {
-                if task
+            if let Some((task, waker)) = self.tasks.get_mut(&id)
+                && task
                     .as_mut()
                     .poll(&mut Context::from_waker(waker))
                     .is_ready()
-                {
-                    self.tasks.remove(&id);
-                }
+            {
+                self.tasks.remove(&id);
             }
         }
     }

@@ -159,19 +159,19 @@ impl KeyMigration<'_> {
             if !may_overwrite {
                 return Err(stays("was changed on both servers meanwhile"));
             }
-            if let Some(sent) = sent.as_ref().filter(|_| !self.job.replaces) {
-                if self.may_have_migrated(sent).await? {
-                    return Err(stays(
-                        "may have been moved by another MIGRATE, was made again",
-                    ));
-                }
+            if let Some(sent) = sent.as_ref().filter(|_| !self.job.replaces)
+                && self.may_have_migrated(sent).await?
+            {
+                return Err(stays(
+                    "may have been moved by another MIGRATE, was made again",
+                ));
             }
             if tries == TRIES_MAX {
                 // The copy is outdated, and has replaced nothing.
-                if let Some(sent) = sent.filter(|_| !self.job.replaces) {
-                    if !is_same(sent.payload, value.payload).await {
-                        server.commit(&command("DEL", key)).await?;
-                    }
+                if let Some(sent) = sent.filter(|_| !self.job.replaces)
+                    && !is_same(sent.payload, value.payload).await
+                {
+                    server.commit(&command("DEL", key)).await?;
                 }
                 break;
             }

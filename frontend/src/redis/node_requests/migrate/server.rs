@@ -9,7 +9,6 @@ use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::number::parse_int;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_router_redis::session::Migration;
-use std::future::Future;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

@@ -94,10 +94,10 @@ impl Session {
                 command: encode_command(RespVersion::Resp2, Database::ZERO, &read),
                 changes: false,
             };
-            if let Some(reply) = self.request(request, command.number, 0) {
-                if let Err(error) = learning.learn(functions, reply) {
-                    return Some(CommandStage::Done(error));
-                }
+            if let Some(reply) = self.request(request, command.number, 0)
+                && let Err(error) = learning.learn(functions, reply)
+            {
+                return Some(CommandStage::Done(error));
             }
             command.state().learning = Some(learning);
         }

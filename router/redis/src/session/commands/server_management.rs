@@ -93,10 +93,10 @@ impl Session {
     /// Draws ranges that are split again and again, and answers the version. Any arguments are taken, as in Redis, except
     /// that a version must be a number.
     fn lolwut(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
-        if let [_, word, version, ..] = args {
-            if word.eq_ignore_ascii_case(b"version") {
-                integer(version)?;
-            }
+        if let [_, word, version, ..] = args
+            && word.eq_ignore_ascii_case(b"version")
+        {
+            integer(version)?;
         }
         const WIDTH: usize = 64;
         let mut picture = String::new();

@@ -14,14 +14,14 @@
 //! has arrived.
 
 use crate::cache::{RequestTarget, Routes};
-use crate::retry::{backoff_ms, RouterError};
+use crate::retry::{RouterError, backoff_ms};
 use crate::txn::count;
 use rangekv_proto::{
     LeaderHint, Request, RequestBody, RequestError, Response, Route, StoreId, WriteId, WriteOutcome,
 };
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Most names that a connection takes at once.
 const NAMES_MAX: u64 = 1 << 10;
@@ -201,7 +201,7 @@ impl AmbiguousWrite {
             Err(RequestError::EpochNotMatch { .. }) => return self.give_up("its range was merged"),
             Err(RequestError::RangeNotFound { .. }) => return self.no_help(again),
             Err(RequestError::NotLeader { .. }) if routes_changed => {
-                return WriteResolution::AskAt(now_ms)
+                return WriteResolution::AskAt(now_ms);
             }
             Err(_) => return again,
         };

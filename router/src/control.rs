@@ -8,7 +8,7 @@
 
 use crate::cache::{RequestTarget, Routes, SharedRouteCache};
 use crate::retry::{FailedAttempt, RetryAction, RetryPolicy, RouterError};
-use rangekv_proto::{LeaderHint, RangeId, RequestError, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{LeaderHint, PLACEMENT_RANGE, RangeId, RequestError, StoreId};
 
 /// The version of range 1, whose bounds never change.
 pub const PLACEMENT_VERSION: u64 = 1;

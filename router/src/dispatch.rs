@@ -36,11 +36,11 @@ pub use single_call::{RangeCommand, RangeSelector, SingleCall};
 
 use crate::ambiguous_result::WriteIdBlock;
 use crate::cache::{
-    RequestTarget, RouteSnapshot, Routes, SharedRouteCache, LOST_AFTER_MS, LOST_CHECK_MS,
+    LOST_AFTER_MS, LOST_CHECK_MS, RequestTarget, RouteSnapshot, Routes, SharedRouteCache,
 };
 use crate::retry::{
-    backoff_ms, Backpressure, FailedAttempt, RetryAction, RetryDestination, RetryPolicy,
-    RouterError,
+    Backpressure, FailedAttempt, RetryAction, RetryDestination, RetryPolicy, RouterError,
+    backoff_ms,
 };
 use crate::stores::StoreSender;
 use crate::trace::{self, PendingTrace};
@@ -49,7 +49,7 @@ use rangekv_proto::{
     RangeDescriptor, RangeId, ReplySink, Request, RequestBody, RequestError, RequestStreamTag,
     Response, Route, StoreId, TraceMark, UserNameHash,
 };
-use request_stream::{target, RequestStream};
+use request_stream::{RequestStream, target};
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
 use std::num::NonZeroU64;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::memory::MemoryCheck;
 use rangekv_proto::internal::{Reads, ReadsReply};
-use rangekv_proto::read_index::{encode_question, ReadIndex};
+use rangekv_proto::read_index::{ReadIndex, encode_question};
 use rangekv_proto::{
     EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId, UserNameHash,
 };

@@ -9,7 +9,7 @@
 
 use super::api::{backups, transfers};
 use super::error::{DynamoError, Exception, Result};
-use super::request::{table_of_arn, RequestParams};
+use super::request::{RequestParams, table_of_arn};
 use super::streams::api::{parse_arn, table_of_iterator};
 use super::table::ACCOUNT;
 use std::fmt;
@@ -18,14 +18,26 @@ use std::sync::{Arc, OnceLock};
 
 /// The groups of actions. Each has DescribeTable, because libraries call it before they use a table.
 const GROUPS: [(&str, &str); 4] = [
-    ("read", "BatchGetItem ConditionCheckItem DescribeBackup DescribeContinuousBackups DescribeExport DescribeImport DescribeStream \
-         DescribeTable DescribeTimeToLive GetItem GetRecords GetShardIterator ListBackups ListExports ListImports ListStreams ListTables ListTagsOfResource PartiQLSelect Query Scan"),
-    ("write", "BatchWriteItem ConditionCheckItem DeleteItem DescribeTable PartiQLDelete PartiQLInsert PartiQLUpdate \
-         PutItem UpdateItem"),
-    ("manage", "CreateTable DeleteTable DescribeContinuousBackups DescribeTable DescribeTimeToLive ListTables \
-         ListTagsOfResource TagResource UntagResource UpdateContinuousBackups UpdateTable UpdateTimeToLive"),
-    ("backup", "CreateBackup DeleteBackup DescribeBackup DescribeContinuousBackups DescribeExport DescribeImport DescribeTable \
-         ExportTableToPointInTime ImportTable ListBackups ListExports ListImports RestoreTableFromBackup RestoreTableToPointInTime UpdateContinuousBackups"),
+    (
+        "read",
+        "BatchGetItem ConditionCheckItem DescribeBackup DescribeContinuousBackups DescribeExport DescribeImport DescribeStream \
+         DescribeTable DescribeTimeToLive GetItem GetRecords GetShardIterator ListBackups ListExports ListImports ListStreams ListTables ListTagsOfResource PartiQLSelect Query Scan",
+    ),
+    (
+        "write",
+        "BatchWriteItem ConditionCheckItem DeleteItem DescribeTable PartiQLDelete PartiQLInsert PartiQLUpdate \
+         PutItem UpdateItem",
+    ),
+    (
+        "manage",
+        "CreateTable DeleteTable DescribeContinuousBackups DescribeTable DescribeTimeToLive ListTables \
+         ListTagsOfResource TagResource UntagResource UpdateContinuousBackups UpdateTable UpdateTimeToLive",
+    ),
+    (
+        "backup",
+        "CreateBackup DeleteBackup DescribeBackup DescribeContinuousBackups DescribeExport DescribeImport DescribeTable \
+         ExportTableToPointInTime ImportTable ListBackups ListExports ListImports RestoreTableFromBackup RestoreTableToPointInTime UpdateContinuousBackups",
+    ),
 ];
 
 /// The members of an entry of `TransactItems`, and their actions.
@@ -73,7 +85,9 @@ impl FromStr for Grant {
             if actions.len() == before {
                 let groups = GROUPS.map(|(group, all)| format!("{group} ({all})"));
                 let groups = groups.join(", ");
-                return Err(format!("{name:?} is no action. Expected all, or one of these groups or their actions: {groups}"));
+                return Err(format!(
+                    "{name:?} is no action. Expected all, or one of these groups or their actions: {groups}"
+                ));
             }
         }
         let (table, index) = match resource.split_once("/index/") {
@@ -82,7 +96,9 @@ impl FromStr for Grant {
         };
         let mut patterns = [table].into_iter().chain(index);
         if let Some(wrong) = patterns.find(|pattern| !is_pattern(pattern)) {
-            return Err(format!("{wrong:?} is neither the name of a table or index, nor the beginning of one with a * at its end"));
+            return Err(format!(
+                "{wrong:?} is neither the name of a table or index, nor the beginning of one with a * at its end"
+            ));
         }
         Ok(Grant {
             text: text.to_owned(),
@@ -255,7 +271,7 @@ pub fn table_of(operation: &str, request: &RequestParams<'_>) -> Result<Option<S
         | "ListStreams" => "TableName",
         "RestoreTableFromBackup" | "RestoreTableToPointInTime" => "TargetTableName",
         "DescribeBackup" | "DeleteBackup" => {
-            return Ok(table_of_backup(request)?.map(str::to_owned))
+            return Ok(table_of_backup(request)?.map(str::to_owned));
         }
         "TagResource" | "UntagResource" | "ListTagsOfResource" => "ResourceArn",
         "ExportTableToPointInTime" | "ListExports" | "ListImports" => "TableArn",

@@ -5,15 +5,15 @@ use bytes::Bytes;
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply, ScanPageRequest, ScanPageResult};
 use rangekv_model_dynamo::keys;
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
-use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
+use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::{ClusterVersion, EvaluatorId};
 use rangekv_router::client::{ClusterClient, RangeIterator};
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
+use rangekv_router::txn::TxnFailure;
 use rangekv_router::txn::expiring_set::ExpiringSet;
 use rangekv_router::txn::work::TxnWork;
-use rangekv_router::txn::TxnFailure;
 use std::ops::Range;
 use std::sync::Arc;
 

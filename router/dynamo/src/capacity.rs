@@ -8,7 +8,7 @@ use super::error::Result;
 use super::request::RequestParams;
 use rangekv_model_dynamo::command::OperationOutput;
 use rangekv_proto::internal::TableRecord;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
 /// `ReturnConsumedCapacity`.

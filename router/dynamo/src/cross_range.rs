@@ -20,11 +20,11 @@ use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::stream::StreamShard;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{
-    BatchMember, ForwardedTxn, SubRequest, TxnNextStep, TxnProperties, TxnWork, Vote,
-    OPTIMISTIC_READS_MAX,
-};
 use rangekv_router::txn::TxnFailure;
+use rangekv_router::txn::work::{
+    BatchMember, ForwardedTxn, OPTIMISTIC_READS_MAX, SubRequest, TxnNextStep, TxnProperties,
+    TxnWork, Vote,
+};
 use std::collections::BTreeMap;
 
 /// A transaction with a longer encoding is not forwarded to a sequencer.

@@ -3,7 +3,7 @@
 use rangekv_model_dynamo::schema::InvalidOperation;
 use rangekv_proto::BusyReason;
 use rangekv_router::retry::RouterError;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 pub(crate) type Result<T, E = DynamoError> = std::result::Result<T, E>;
 
@@ -213,7 +213,9 @@ impl DynamoError {
     pub fn cancelled(reasons: Vec<Json>) -> Self {
         let codes = reasons.iter().filter_map(|reason| reason["Code"].as_str());
         let codes = codes.collect::<Vec<_>>().join(", ");
-        let why = format!("Transaction cancelled, please refer cancellation reasons for specific reasons [{codes}]");
+        let why = format!(
+            "Transaction cancelled, please refer cancellation reasons for specific reasons [{codes}]"
+        );
         let mut error = DynamoError::new(Exception::TransactionCanceled, why);
         error.detail = Some(("CancellationReasons", reasons.into()));
         error

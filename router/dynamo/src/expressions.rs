@@ -1,13 +1,13 @@
 //! Reads the expressions of a request. The older parameters are translated into expressions first.
 
-use super::error::{invalid, invalid_parameter, DynamoError, Result};
+use super::error::{DynamoError, Result, invalid, invalid_parameter};
 use super::request::RequestParams;
 use super::{json, legacy};
 use rangekv_model_dynamo::command::OperationExpressions;
 use rangekv_model_dynamo::expr::ast::{Condition, ParsedUpdate};
 use rangekv_model_dynamo::expr::path::DocumentPath;
 use rangekv_model_dynamo::expr::{
-    check_size, parse_condition, parse_projection, parse_update, ExpressionKind, Placeholders,
+    ExpressionKind, Placeholders, check_size, parse_condition, parse_projection, parse_update,
 };
 use rangekv_model_dynamo::schema::KeySchema;
 use std::collections::BTreeMap;

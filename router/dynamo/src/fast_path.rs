@@ -5,11 +5,11 @@
 //! - A request gets the same answer on either path (plain-is-the-same).
 //! - A request leaves the fast path only while nothing is written.
 
-use super::backend::{not_understood, Backend, RangeSelector};
+use super::CallerContext;
+use super::backend::{Backend, RangeSelector, not_understood};
 use super::capacity::{self, CapacityDetail, ConsumedUnits};
 use super::error::Result;
 use super::request::check_table_name;
-use super::CallerContext;
 use crate::api::batch;
 use crate::api::item_json;
 use crate::api::item_parser::read;
@@ -18,8 +18,8 @@ use crate::api::pages::damaged;
 use rangekv_model_dynamo::command::{DynamoReply, ItemAction};
 use rangekv_model_dynamo::fast_path::{EncodedItem, FastPathResult};
 use rangekv_model_dynamo::value::ITEM_BYTES_MAX;
-use serde::de::{Deserializer, Error};
 use serde::Deserialize;
+use serde::de::{Deserializer, Error};
 use std::collections::BTreeMap;
 
 #[derive(Deserialize)]

@@ -1,12 +1,12 @@
 //! Attribute values and items in JSON, and DynamoDB's errors for invalid ones.
 
-use super::error::{invalid, invalid_parameter, DynamoError, Result, INVALID};
-use base64::engine::general_purpose::STANDARD as BASE64;
+use super::error::{DynamoError, INVALID, Result, invalid, invalid_parameter};
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use rangekv_model_dynamo::number::Number;
-use rangekv_model_dynamo::value::{DynamoValue, Item, DEPTH_MAX, NAME_BYTES_MAX, TYPE_NAMES};
+use rangekv_model_dynamo::value::{DEPTH_MAX, DynamoValue, Item, NAME_BYTES_MAX, TYPE_NAMES};
 use serde::ser::{Serialize, SerializeMap, Serializer};
-use serde_json::{json, Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 use std::collections::BTreeSet;
 
 /// The errors for an object that must have exactly one of some members.
@@ -85,7 +85,7 @@ fn value(json: &Json, depth: usize) -> Result<DynamoValue> {
         "BOOL" => DynamoValue::Bool(boolean(inner)?),
         "NULL" if boolean(inner)? => DynamoValue::Null,
         "NULL" => {
-            return invalid_parameter("Null attribute value types must have the value of true")
+            return invalid_parameter("Null attribute value types must have the value of true");
         }
         "L" => {
             let elements = array(inner)?.iter().map(|it| value(it, depth + 1));
@@ -288,17 +288,47 @@ mod tests {
     #[test]
     fn wrong_values() {
         for (text, why) in [
-            (r#"{}"#, "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes"),
-            (r#"{"X":"a"}"#, "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes"),
-            (r#"{"S":"a","N":"1"}"#, "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the supported datatypes"),
+            (
+                r#"{}"#,
+                "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes",
+            ),
+            (
+                r#"{"X":"a"}"#,
+                "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes",
+            ),
+            (
+                r#"{"S":"a","N":"1"}"#,
+                "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the supported datatypes",
+            ),
             (r#"{"S":1}"#, "NUMBER_VALUE cannot be converted to String"),
-            (r#"{"N":"x"}"#, "The parameter cannot be converted to a numeric value: x"),
-            (r#"{"NULL":false}"#, "One or more parameter values were invalid: Null attribute value types must have the value of true"),
-            (r#"{"SS":[]}"#, "One or more parameter values were invalid: An string set may not be empty"),
-            (r#"{"NS":[]}"#, "One or more parameter values were invalid: An number set  may not be empty"),
-            (r#"{"SS":["a","a"]}"#, "One or more parameter values were invalid: Input collection [a, a] contains duplicates."),
-            (r#"{"B":"a"}"#, "Base64 encoded length is expected a multiple of 4 bytes but found: 1"),
-            (r#"{"B":"a?=="}"#, "Invalid Base64 character found in the input"),
+            (
+                r#"{"N":"x"}"#,
+                "The parameter cannot be converted to a numeric value: x",
+            ),
+            (
+                r#"{"NULL":false}"#,
+                "One or more parameter values were invalid: Null attribute value types must have the value of true",
+            ),
+            (
+                r#"{"SS":[]}"#,
+                "One or more parameter values were invalid: An string set may not be empty",
+            ),
+            (
+                r#"{"NS":[]}"#,
+                "One or more parameter values were invalid: An number set  may not be empty",
+            ),
+            (
+                r#"{"SS":["a","a"]}"#,
+                "One or more parameter values were invalid: Input collection [a, a] contains duplicates.",
+            ),
+            (
+                r#"{"B":"a"}"#,
+                "Base64 encoded length is expected a multiple of 4 bytes but found: 1",
+            ),
+            (
+                r#"{"B":"a?=="}"#,
+                "Invalid Base64 character found in the input",
+            ),
             (r#""a""#, "Unexpected value type in payload"),
         ] {
             let json: Json = serde_json::from_str(text).unwrap();
@@ -310,9 +340,11 @@ mod tests {
             "]}".repeat(33)
         );
         let json: Json = serde_json::from_str(&deep).unwrap();
-        assert!(attribute(&json)
-            .unwrap_err()
-            .message
-            .starts_with("Nesting Levels"));
+        assert!(
+            attribute(&json)
+                .unwrap_err()
+                .message
+                .starts_with("Nesting Levels")
+        );
     }
 }

@@ -1,10 +1,10 @@
 //! Translates a key condition into bounds of the keys that match it.
 
-use super::error::{invalid, invalid_parameter, DynamoError, Result};
+use super::error::{DynamoError, Result, invalid, invalid_parameter};
 use bytes::Bytes;
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::keys;
-use rangekv_model_dynamo::schema::{check_key_sizes, KeyAttribute};
+use rangekv_model_dynamo::schema::{KeyAttribute, check_key_sizes};
 use rangekv_model_dynamo::value::DynamoValue;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -98,13 +98,17 @@ fn check_equalities(
     let (count, most) = (parts.len(), partition.len() + sort.len());
     let last = sort.iter().rposition(|key| parts.contains_key(&*key.name));
     let why = if count > most {
-        format!("The number of query conditions ({count}) exceeds the number of key attributes defined in the schema ({most})")
+        format!(
+            "The number of query conditions ({count}) exceeds the number of key attributes defined in the schema ({most})"
+        )
     } else if let Some(names) = unequal(partition) {
         format!("HASH key attributes {names} must have equality conditions specified in the query")
     } else if let Some((last, names)) =
         last.and_then(|at| Some((&sort[at].name, unequal(&sort[..at])?)))
     {
-        format!("RANGE key attributes {names} must have equality conditions specified in the query because a condition is present on key attribute {last}")
+        format!(
+            "RANGE key attributes {names} must have equality conditions specified in the query because a condition is present on key attribute {last}"
+        )
     } else {
         return Ok(());
     };
@@ -169,7 +173,7 @@ fn attribute_of(part: &Condition) -> Result<&str> {
         _ => {
             return invalid(format!(
                 "{INVALID}Invalid condition in KeyConditionExpression: a key attribute is required"
-            ))
+            ));
         }
     };
     if !path.steps.is_empty() {

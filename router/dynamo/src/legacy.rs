@@ -4,9 +4,9 @@
 //!
 //! ("Legacy conditional parameters", Amazon DynamoDB Developer Guide.)
 
-use super::error::{invalid_parameter, Result};
+use super::error::{Result, invalid_parameter};
 use super::json;
-use super::request::{empty, RequestParams};
+use super::request::{RequestParams, empty};
 use rangekv_model_dynamo::expr::{ExpressionKind, Placeholders};
 use rangekv_model_dynamo::value::{DynamoValue, TYPE_NAMES};
 use serde_json::{Map, Value as Json};

@@ -1,6 +1,6 @@
 //! Parameters of a request, by name and type.
 
-use super::error::{invalid, DynamoError, Result};
+use super::error::{DynamoError, Result, invalid};
 use super::json;
 use rangekv_model_dynamo::value::Item;
 use serde_json::{Map, Value as Json};

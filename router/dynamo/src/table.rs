@@ -1,17 +1,17 @@
 //! A table's catalog record, as evaluation sees it and as clients see it.
 
-use super::error::{DynamoError, Exception, Result, INVALID};
+use super::error::{DynamoError, Exception, INVALID, Result};
 use super::{indexes, streams};
 use crate::api::{backups, throughput};
 use rangekv_model_dynamo::command::TableInfo;
 use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::schema::{
-    check_key_sizes, InvalidOperation, KeyAttribute, KeySchema, KeyType,
+    InvalidOperation, KeyAttribute, KeySchema, KeyType, check_key_sizes,
 };
 use rangekv_model_dynamo::value::Item;
 use rangekv_model_dynamo::write_plan::TableWritePlan;
 use rangekv_proto::internal::TableRecord;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 /// There are no accounts. ARNs name this one.
 pub const ACCOUNT: &str = "000000000000";

@@ -8,7 +8,7 @@
 //!   its own entry.
 //! - published-before-dropped: the entries of an index are removed when no range has a plan with the index.
 
-use super::backend::{ask_next, next_page, not_understood, Backend};
+use super::backend::{Backend, ask_next, next_page, not_understood};
 use super::error::{DynamoError, Result};
 use super::{streams, table};
 use crate::api::{items, pages, tables};
@@ -20,10 +20,10 @@ use rangekv_model_dynamo::command::{
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_model_dynamo::value::DynamoValue;
-use rangekv_model_dynamo::{keys, EXPIRY_AGE_MAX_SECONDS};
-use rangekv_proto::internal::placement_command::{Kind, RemoveTable};
+use rangekv_model_dynamo::{EXPIRY_AGE_MAX_SECONDS, keys};
 use rangekv_proto::internal::TableRecord;
-use rangekv_router::client::{each_range, RangeIterator};
+use rangekv_proto::internal::placement_command::{Kind, RemoveTable};
+use rangekv_router::client::{RangeIterator, each_range};
 
 /// Records that one command removes at most.
 pub(super) const DROP_MAX: u32 = 1_000;

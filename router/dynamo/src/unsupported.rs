@@ -1,17 +1,32 @@
 //! The parts of DynamoDB's API that RangeKV does not have. Each is refused with an error that names it.
 
-use super::error::{invalid_parameter, DynamoError, Exception, Result};
+use super::error::{DynamoError, Exception, Result, invalid_parameter};
 use super::request::RequestParams;
 
 /// Features, and their operations.
 const OPERATIONS: [(&str, &str); 6] = [
-    ("resource policies; `rangekv ctl key` gives permissions to access keys", "DeleteResourcePolicy GetResourcePolicy PutResourcePolicy"),
-    ("Contributor Insights", "DescribeContributorInsights ListContributorInsights UpdateContributorInsights"),
-    ("global tables", "CreateGlobalTable DescribeGlobalTable DescribeGlobalTableSettings DescribeTableReplicaAutoScaling \
-         ListGlobalTables UpdateGlobalTable UpdateGlobalTableSettings UpdateTableReplicaAutoScaling"),
-    ("bulk operations", "CancelBulkOperation DescribeBulkOperation ListBulkOperations StartBulkPutItems"),
-    ("connection to Kinesis", "DescribeKinesisStreamingDestination DisableKinesisStreamingDestination \
-         EnableKinesisStreamingDestination UpdateKinesisStreamingDestination"),
+    (
+        "resource policies; `rangekv ctl key` gives permissions to access keys",
+        "DeleteResourcePolicy GetResourcePolicy PutResourcePolicy",
+    ),
+    (
+        "Contributor Insights",
+        "DescribeContributorInsights ListContributorInsights UpdateContributorInsights",
+    ),
+    (
+        "global tables",
+        "CreateGlobalTable DescribeGlobalTable DescribeGlobalTableSettings DescribeTableReplicaAutoScaling \
+         ListGlobalTables UpdateGlobalTable UpdateGlobalTableSettings UpdateTableReplicaAutoScaling",
+    ),
+    (
+        "bulk operations",
+        "CancelBulkOperation DescribeBulkOperation ListBulkOperations StartBulkPutItems",
+    ),
+    (
+        "connection to Kinesis",
+        "DescribeKinesisStreamingDestination DisableKinesisStreamingDestination \
+         EnableKinesisStreamingDestination UpdateKinesisStreamingDestination",
+    ),
     ("vector indexes", "SearchVectors"),
 ];
 

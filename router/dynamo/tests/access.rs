@@ -1,10 +1,10 @@
 //! Permissions of access keys.
 
-use super::cluster::{create, Cluster};
+use super::cluster::{Cluster, create};
 use rangekv_proto::ClusterVersion;
-use rangekv_router_dynamo::access::{Grant, RequestPermissions};
 use rangekv_router_dynamo::OPERATIONS;
-use serde_json::{json, Value as Json};
+use rangekv_router_dynamo::access::{Grant, RequestPermissions};
+use serde_json::{Value as Json, json};
 
 const ARN: &str = "arn:aws:dynamodb:eu-north-1:000000000000:table/tab";
 

@@ -1,6 +1,6 @@
 //! The edges of the API: what is refused, and the bounds of expressions.
 
-use super::cluster::{create, Cluster};
+use super::cluster::{Cluster, create};
 use serde_json::json;
 
 #[test]
@@ -42,10 +42,12 @@ fn operators_are_counted_without_brackets() {
     ] {
         let filter = |n: usize| format!("{}(a=b){}", open.repeat(n), close.repeat(n));
         scan(filter(most)).unwrap();
-        assert!(scan(filter(most + 1))
-            .unwrap_err()
-            .1
-            .ends_with("operator count: 301"));
+        assert!(
+            scan(filter(most + 1))
+                .unwrap_err()
+                .1
+                .ends_with("operator count: 301")
+        );
     }
     for deep in [
         "(".repeat(4000),
@@ -87,14 +89,18 @@ fn a_path_begins_with_a_letter_and_has_at_most_32_levels() {
         };
         let deepest = format!("a_{}", ".b".repeat(31));
         ask(&deepest).unwrap();
-        assert!(ask(&(deepest + "[0]"))
-            .unwrap_err()
-            .1
-            .ends_with("nesting levels: 33"));
-        assert!(ask("_a")
-            .unwrap_err()
-            .1
-            .contains("Syntax error; token: \"_\""));
+        assert!(
+            ask(&(deepest + "[0]"))
+                .unwrap_err()
+                .1
+                .ends_with("nesting levels: 33")
+        );
+        assert!(
+            ask("_a")
+                .unwrap_err()
+                .1
+                .contains("Syntax error; token: \"_\"")
+        );
     }
 }
 

@@ -1,9 +1,9 @@
 //! The operations on backups, as far as the frontend carries them out. `tests/dynamo/backups.py` restores real tables.
 
-use super::cluster::{create, Cluster};
+use super::cluster::{Cluster, create};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables, UpdateTable};
 use rangekv_router_dynamo::access::RequestPermissions;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 /// A request for UpdateContinuousBackups.
 pub fn recovery(table: &str, enabled: bool) -> Json {
@@ -131,10 +131,11 @@ fn a_table_that_is_being_restored_is_closed_and_keeps_its_backup() {
     );
     restore["TargetTableName"] = "new".into();
     restore["GlobalSecondaryIndexOverride"] = json!([index("one", "pk")]);
-    assert!(c
-        .refused("RestoreTableFromBackup", restore.clone())
-        .1
-        .contains("Index one does not match"));
+    assert!(
+        c.refused("RestoreTableFromBackup", restore.clone())
+            .1
+            .contains("Index one does not match")
+    );
     restore["GlobalSecondaryIndexOverride"] = json!([index("one", "sk")]);
     let table = c.ok("RestoreTableFromBackup", restore)["TableDescription"].take();
     assert_eq!(

@@ -1,6 +1,6 @@
 //! Batches and transactions.
 
-use super::cluster::{create, Cluster};
+use super::cluster::{Cluster, create};
 use bytes::Bytes;
 use futures::executor::block_on;
 use rangekv_model_dynamo::keys;
@@ -8,7 +8,7 @@ use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::value::DynamoValue;
 use rangekv_router::client::ClusterClient;
 use rangekv_router_dynamo::backend::Backend;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 fn key(pk: &str, sk: i64) -> Json {
     json!({ "pk": { "S": pk }, "sk": { "N": sk.to_string() } })
@@ -55,9 +55,11 @@ fn batches_cross_ranges_and_tell_what_is_left() {
     assert_eq!(answer["UnprocessedKeys"]["tab"]["ConsistentRead"], true);
     let answer = c.ok("BatchWriteItem", request);
     let again = answer["UnprocessedItems"]["tab"].as_array().unwrap();
-    assert!(again
-        .iter()
-        .all(|one| one["PutRequest"]["Item"]["sk"]["N"] == "1"));
+    assert!(
+        again
+            .iter()
+            .all(|one| one["PutRequest"]["Item"]["sk"]["N"] == "1")
+    );
     *c.away.lock() = None;
     let rest = json!({ "RequestItems": answer["UnprocessedItems"] });
     assert_eq!(c.ok("BatchWriteItem", rest)["UnprocessedItems"], json!({}));
@@ -136,7 +138,10 @@ fn a_transaction_in_one_range_is_all_or_nothing() {
     );
     let (name, why) = c.refused("TransactWriteItems", both("attribute_not_exists(n)"));
     assert_eq!(name, "TransactionCanceledException");
-    assert_eq!(why, "Transaction cancelled, please refer cancellation reasons for specific reasons [None, ConditionalCheckFailed]");
+    assert_eq!(
+        why,
+        "Transaction cancelled, please refer cancellation reasons for specific reasons [None, ConditionalCheckFailed]"
+    );
     let gets = [1, 2, 3].map(|sk| json!({ "Get": { "TableName": "tab", "Key": key("a", sk), "ProjectionExpression": "n" } }));
     let get = json!({ "TransactItems": gets });
     let one = json!({ "Item": { "n": { "N": "1" } } });
@@ -360,7 +365,12 @@ fn tokens_have_one_to_36_characters() {
     ] {
         let (name, why) = c.refused("TransactWriteItems", once(&[count(1)], &token));
         assert_eq!(name, "ValidationException");
-        assert_eq!(why, format!("1 validation error detected: Value '{token}' at 'clientRequestToken' failed to satisfy constraint: Member must have length {rule}"));
+        assert_eq!(
+            why,
+            format!(
+                "1 validation error detected: Value '{token}' at 'clientRequestToken' failed to satisfy constraint: Member must have length {rule}"
+            )
+        );
     }
     let number = json!({ "TransactItems": [count(1)], "ClientRequestToken": 5 });
     assert_eq!(

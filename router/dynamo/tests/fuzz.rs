@@ -2,13 +2,13 @@
 //! documents and the client's own fault, and what was stored must stay readable.
 
 use super::backups::recovery;
-use super::cluster::{create, Cluster};
+use super::cluster::{Cluster, create};
 use futures::executor::block_on;
 use proptest::prelude::*;
-use proptest::sample::{select, Index};
+use proptest::sample::{Index, select};
 use rangekv_router_dynamo::error::Exception;
-use rangekv_router_dynamo::{answer, target_of, CallerContext, OPERATIONS, TARGET};
-use serde_json::{json, Map, Value as Json};
+use rangekv_router_dynamo::{CallerContext, OPERATIONS, TARGET, answer, target_of};
+use serde_json::{Map, Value as Json, json};
 
 /// Valid requests, at least one for each operation.
 #[expect(clippy::too_many_lines, reason = "a row for each request")]

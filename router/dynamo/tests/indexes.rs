@@ -1,12 +1,12 @@
 //! Secondary indexes: their definitions, what writes do to them, and how they are read.
 
-use super::cluster::{create, Cluster};
+use super::cluster::{Cluster, create};
 use futures::executor::block_on;
 use rangekv_model_dynamo::keys;
 use rangekv_router::client::ClusterClient;
 use rangekv_router_dynamo::backend::Backend;
 use rangekv_router_dynamo::table_maintenance;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 /// An item of strings and numbers, in DynamoDB's JSON.
 pub fn typed(plain: Json) -> Json {
@@ -423,11 +423,13 @@ fn an_index_is_added_and_removed() {
     // A backfill that has stood still brings nothing back.
     block_on(table_maintenance::fill(&cluster, &filling, 50)).unwrap();
     put(&cluster, json!({ "pk": "a", "sk": 1, "g": "red" }));
-    assert!(cluster
-        .records
-        .lock()
-        .keys()
-        .all(|key| keys::table_of(key) != Some(id)));
+    assert!(
+        cluster
+            .records
+            .lock()
+            .keys()
+            .all(|key| keys::table_of(key) != Some(id))
+    );
 }
 
 #[test]

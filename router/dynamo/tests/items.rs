@@ -1,7 +1,7 @@
 //! Operations on single items.
 
 use super::cluster::Cluster;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 fn key(pk: &str, sk: i64) -> Json {
     json!({ "pk": { "S": pk }, "sk": { "N": sk.to_string() } })
@@ -184,10 +184,11 @@ fn conditions_guard_writes() {
         c.refused("DeleteItem", legacy(true)).0,
         "ConditionalCheckFailedException"
     );
-    assert!(c
-        .refused("DeleteItem", legacy(false))
-        .1
-        .contains("Value cannot be used when Exists is false"));
+    assert!(
+        c.refused("DeleteItem", legacy(false))
+            .1
+            .contains("Value cannot be used when Exists is false")
+    );
 }
 
 #[test]
@@ -223,21 +224,85 @@ fn wrong_requests() {
     let c = Cluster::with_table();
     let long = "x".repeat(410_000);
     for (operation, request, name, why) in [
-        ("GetItem", json!({ "Key": key("a", 1) }), "ValidationException", "The parameter 'TableName' is required but was not present in the request"),
-        ("GetItem", json!({ "TableName": "x", "Key": key("a", 1) }), "ValidationException", "Invalid table/index name.  Table/index names must be between 3 and 255 characters long, and may contain only the characters a-z, A-Z, 0-9, '_', '-', and '.'"),
-        ("GetItem", json!({ "TableName": "absent", "Key": key("a", 1) }), "ResourceNotFoundException", "Requested resource not found"),
-        ("GetItem", json!({ "TableName": 5, "Key": key("a", 1) }), "SerializationException", "NUMBER_VALUE cannot be converted to String"),
-        ("GetItem", json!({ "TableName": "tab" }), "ValidationException", "1 validation error detected: Value null at 'key' failed to satisfy constraint: Member must not be null"),
-        ("GetItem", json!({ "TableName": "arn:aws:dynamodb:eu-north-1:000000000000:table/ttt", "Key": { "pk": { "S": "a" } } }), "ResourceNotFoundException", "Requested resource not found"),
-        ("PutItem", json!({ "TableName": "tab", "Item": key("a", 1), "ReturnValues": "ALL_NEW" }), "ValidationException", "Return values set to invalid value"),
-        ("PutItem", json!({ "TableName": "tab", "Item": key("a", 1), "ReturnValues": "SOME" }), "ValidationException", "1 validation error detected: Value 'SOME' at 'returnValues' failed to satisfy constraint: Member must satisfy enum value set: [NONE, ALL_OLD, UPDATED_OLD, ALL_NEW, UPDATED_NEW]"),
-        ("PutItem", json!({ "TableName": "tab", "Item": item("a", 1, json!({ "x": { "S": long } })) }), "ValidationException", "Item size has exceeded the maximum allowed size"),
-        ("PutItem", json!({ "TableName": "tab", "Item": key("a", 1), "ConditionExpression": "a = :x" }), "ValidationException", "Invalid ConditionExpression: An expression attribute value used in expression is not defined; attribute value: :x"),
-        ("PutItem", json!({ "TableName": "tab", "Item": key("a", 1), "ExpressionAttributeValues": { ":x": { "S": "a" } } }), "ValidationException", "ExpressionAttributeValues can only be specified when using expressions: ConditionExpression is null"),
-        ("UpdateItem", json!({ "TableName": "tab", "Key": key("a", 1), "UpdateExpression": "SET a = :a", "ExpressionAttributeValues": { ":a": { "S": "a" }, ":b": { "S": "a" } } }), "ValidationException", "Value provided in ExpressionAttributeValues unused in expressions: keys: {:b}"),
+        (
+            "GetItem",
+            json!({ "Key": key("a", 1) }),
+            "ValidationException",
+            "The parameter 'TableName' is required but was not present in the request",
+        ),
+        (
+            "GetItem",
+            json!({ "TableName": "x", "Key": key("a", 1) }),
+            "ValidationException",
+            "Invalid table/index name.  Table/index names must be between 3 and 255 characters long, and may contain only the characters a-z, A-Z, 0-9, '_', '-', and '.'",
+        ),
+        (
+            "GetItem",
+            json!({ "TableName": "absent", "Key": key("a", 1) }),
+            "ResourceNotFoundException",
+            "Requested resource not found",
+        ),
+        (
+            "GetItem",
+            json!({ "TableName": 5, "Key": key("a", 1) }),
+            "SerializationException",
+            "NUMBER_VALUE cannot be converted to String",
+        ),
+        (
+            "GetItem",
+            json!({ "TableName": "tab" }),
+            "ValidationException",
+            "1 validation error detected: Value null at 'key' failed to satisfy constraint: Member must not be null",
+        ),
+        (
+            "GetItem",
+            json!({ "TableName": "arn:aws:dynamodb:eu-north-1:000000000000:table/ttt", "Key": { "pk": { "S": "a" } } }),
+            "ResourceNotFoundException",
+            "Requested resource not found",
+        ),
+        (
+            "PutItem",
+            json!({ "TableName": "tab", "Item": key("a", 1), "ReturnValues": "ALL_NEW" }),
+            "ValidationException",
+            "Return values set to invalid value",
+        ),
+        (
+            "PutItem",
+            json!({ "TableName": "tab", "Item": key("a", 1), "ReturnValues": "SOME" }),
+            "ValidationException",
+            "1 validation error detected: Value 'SOME' at 'returnValues' failed to satisfy constraint: Member must satisfy enum value set: [NONE, ALL_OLD, UPDATED_OLD, ALL_NEW, UPDATED_NEW]",
+        ),
+        (
+            "PutItem",
+            json!({ "TableName": "tab", "Item": item("a", 1, json!({ "x": { "S": long } })) }),
+            "ValidationException",
+            "Item size has exceeded the maximum allowed size",
+        ),
+        (
+            "PutItem",
+            json!({ "TableName": "tab", "Item": key("a", 1), "ConditionExpression": "a = :x" }),
+            "ValidationException",
+            "Invalid ConditionExpression: An expression attribute value used in expression is not defined; attribute value: :x",
+        ),
+        (
+            "PutItem",
+            json!({ "TableName": "tab", "Item": key("a", 1), "ExpressionAttributeValues": { ":x": { "S": "a" } } }),
+            "ValidationException",
+            "ExpressionAttributeValues can only be specified when using expressions: ConditionExpression is null",
+        ),
+        (
+            "UpdateItem",
+            json!({ "TableName": "tab", "Key": key("a", 1), "UpdateExpression": "SET a = :a", "ExpressionAttributeValues": { ":a": { "S": "a" }, ":b": { "S": "a" } } }),
+            "ValidationException",
+            "Value provided in ExpressionAttributeValues unused in expressions: keys: {:b}",
+        ),
         ("Frobnicate", json!({}), "UnknownOperationException", ""),
     ] {
-        assert_eq!(c.refused(operation, request.clone()), (name.to_owned(), why.to_owned()), "{operation}");
+        assert_eq!(
+            c.refused(operation, request.clone()),
+            (name.to_owned(), why.to_owned()),
+            "{operation}"
+        );
     }
 }
 
@@ -261,9 +326,14 @@ fn keys_fit_their_table() {
         put(json!({ "pk": { "N": "1" } })),
         "One or more parameter values were invalid: Type mismatch for key pk expected: S actual: N"
     );
-    assert_eq!(put(json!({ "pk": { "S": "" } })), "One or more parameter values are not valid. The AttributeValue for a key attribute cannot contain an empty string value. Key: pk");
-    assert!(put(json!({ "pk": { "S": "k".repeat(2049) } }))
-        .contains("Size of hashkey has exceeded the maximum size limit of2048 bytes"));
+    assert_eq!(
+        put(json!({ "pk": { "S": "" } })),
+        "One or more parameter values are not valid. The AttributeValue for a key attribute cannot contain an empty string value. Key: pk"
+    );
+    assert!(
+        put(json!({ "pk": { "S": "k".repeat(2049) } }))
+            .contains("Size of hashkey has exceeded the maximum size limit of2048 bytes")
+    );
     for key in [json!({}), json!({ "pk": { "N": "1" } }), key("a", 1)] {
         assert_eq!(
             get(key),
@@ -271,7 +341,10 @@ fn keys_fit_their_table() {
         );
     }
     let update = json!({ "TableName": "one", "Key": { "pk": { "S": "a" } }, "UpdateExpression": "SET pk = :a", "ExpressionAttributeValues": { ":a": { "S": "b" } } });
-    assert_eq!(c.refused("UpdateItem", update).1, "One or more parameter values were invalid: Cannot update attribute pk. This attribute is part of the key");
+    assert_eq!(
+        c.refused("UpdateItem", update).1,
+        "One or more parameter values were invalid: Cannot update attribute pk. This attribute is part of the key"
+    );
 }
 
 #[test]
@@ -302,10 +375,11 @@ fn older_parameters_may_be_about_many_attributes() {
         .map(|i| (format!("a{i}"), json!({ "Exists": false })))
         .collect();
     let put = json!({ "TableName": "tab", "Item": key("b", 1), "Expected": conditions });
-    assert!(c
-        .refused("PutItem", put)
-        .1
-        .contains("Expected has 301 conditions"));
+    assert!(
+        c.refused("PutItem", put)
+            .1
+            .contains("Expected has 301 conditions")
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The leaders' part in transactions across ranges, for one transaction at a time: nothing is ever locked.
 
-use super::cluster::{apply, context, Cluster};
+use super::cluster::{Cluster, apply, context};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -15,7 +15,7 @@ use rangekv_router::retry::RetryPolicy;
 use rangekv_router::stores::StoreSender;
 use rangekv_router::txn::run::{TxnIo, TxnResult};
 use rangekv_router::txn::work::TxnWork;
-use rangekv_router::txn::{is_for_lock_resolver, SharedTxnState, TxnCoordinator};
+use rangekv_router::txn::{SharedTxnState, TxnCoordinator, is_for_lock_resolver};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 

@@ -1,12 +1,12 @@
 //! Query and Scan, page by page.
 
-use super::cluster::{create, Cluster};
+use super::cluster::{Cluster, create};
 use super::indexes::{put, refuses};
 use futures::executor::block_on;
 use rangekv_model_dynamo::{command::DynamoCommand, keys};
 use rangekv_router::client::each_range;
 use rangekv_router_dynamo::backend::ask_next;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 fn filled() -> Cluster {
     let c = Cluster::with_table();
@@ -88,7 +88,10 @@ fn wrong_key_conditions() {
         with("pk = :p AND v = :a"),
         "Query condition missed key schema element: sk"
     );
-    assert_eq!(with("pk = :a"), "One or more parameter values were invalid: Condition parameter type does not match schema type");
+    assert_eq!(
+        with("pk = :a"),
+        "One or more parameter values were invalid: Condition parameter type does not match schema type"
+    );
     assert_eq!(
         with("pk = :p AND sk <> :a"),
         "Invalid KeyConditionExpression: Invalid operator used in KeyConditionExpression: <>"
@@ -192,15 +195,17 @@ fn filters_counts_and_projections() {
     request["Select"] = "COUNT".into();
     assert!(c.refused("Query", request).1.contains("only the Count"));
     let wrong = json!({ "TableName": "tab", "Segment": 4, "TotalSegments": 4 });
-    assert!(c
-        .refused("Scan", wrong)
-        .1
-        .contains("must be less than parameter TotalSegments"));
+    assert!(
+        c.refused("Scan", wrong)
+            .1
+            .contains("must be less than parameter TotalSegments")
+    );
     let elsewhere = json!({ "TableName": "tab", "ExclusiveStartKey": { "pk": { "S": "c" } } });
-    assert!(c
-        .refused("Scan", elsewhere)
-        .1
-        .starts_with("The provided starting key is invalid"));
+    assert!(
+        c.refused("Scan", elsewhere)
+            .1
+            .starts_with("The provided starting key is invalid")
+    );
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! PartiQL: statements, batches and transactions.
 
-use super::cluster::{create, Cluster};
+use super::cluster::{Cluster, create};
 use proptest::prelude::*;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 const KEY: &str = "WHERE pk = 'a' AND sk = 1";
 
@@ -61,8 +61,7 @@ fn pages(c: &Cluster, statement: &str, limit: u32) -> String {
 #[test]
 fn literals_and_parameters_become_values() {
     let c = Cluster::with_table();
-    let statement =
-        "insert /* ? */ into \"tab\" value {'pk': ?, 'sk': -1.5e1, 's': 'it''s é?', -- ?\n\
+    let statement = "insert /* ? */ into \"tab\" value {'pk': ?, 'sk': -1.5e1, 's': 'it''s é?', -- ?\n\
         'm': {'l': [TRUE, null, ?, {}, .5]}, 'ss': <<'b', 'a'>>, 'ns': <<1, +2>>};";
     let parameters = json!([{ "S": "' OR 1=1" }, { "B": "AP8=" }]);
     c.ok(
@@ -84,8 +83,14 @@ fn literals_and_parameters_become_values() {
         "sk NOT BETWEEN 0 AND 1 AND sk NOT IN (1, 2) AND ((sk != 3))",
         "sk = 1 AND sk = 2 OR ss = <<'a', 'b'>>",
     ] {
-        assert_eq!(run(&c, &format!("SELECT * FROM tab WHERE {condition}")), items);
-        assert_eq!(run(&c, &format!("SELECT * FROM tab WHERE NOT ({condition})")), json!([]));
+        assert_eq!(
+            run(&c, &format!("SELECT * FROM tab WHERE {condition}")),
+            items
+        );
+        assert_eq!(
+            run(&c, &format!("SELECT * FROM tab WHERE NOT ({condition})")),
+            json!([])
+        );
     }
     let row = json!([{ "l[2]": { "B": "AP8=" }, "sk": { "N": "-15" } }]);
     assert_eq!(run(&c, "SELECT m.l[2], sk, absent FROM tab"), row);
@@ -251,7 +256,12 @@ fn statements_keep_indexes_and_read_them() {
     c.ok("CreateTable", table);
     c.split("tab", 3);
     for (sk, n) in [3, 2, 2, 1, 0, 2].iter().enumerate() {
-        run(&c, &format!("INSERT INTO tab VALUE {{'pk': 'a', 'sk': {sk}, 'id': '{sk}', 'g': 'x', 'n': {n}, 'more': 7}}"));
+        run(
+            &c,
+            &format!(
+                "INSERT INTO tab VALUE {{'pk': 'a', 'sk': {sk}, 'id': '{sk}', 'g': 'x', 'n': {n}, 'more': 7}}"
+            ),
+        );
     }
     let changes = [
         "UPDATE tab SET g = 'y' WHERE pk = 'a' AND sk = 4",
@@ -284,10 +294,11 @@ fn statements_keep_indexes_and_read_them() {
         assert!(refused(&c, statement).1.contains("does not project"));
     }
     let request = json!({ "Statement": "SELECT * FROM tab.far", "ConsistentRead": true });
-    assert!(c
-        .refused("ExecuteStatement", request)
-        .1
-        .starts_with("Strongly consistent"));
+    assert!(
+        c.refused("ExecuteStatement", request)
+            .1
+            .starts_with("Strongly consistent")
+    );
 }
 
 #[test]
@@ -407,18 +418,24 @@ fn each_statement_of_a_batch_has_its_outcome() {
     assert_eq!(answer["Responses"][0], seven);
     assert_eq!(answer["Responses"][1], json!({ "TableName": "tab" }));
     assert_eq!(answer["Responses"][2]["Error"]["Code"], "ValidationError");
-    assert!(batch(&[&select, &update])
-        .unwrap_err()
-        .1
-        .starts_with("Read and write"));
-    assert!(batch(&[&update, &update])
-        .unwrap_err()
-        .1
-        .ends_with("duplicates"));
-    assert!(batch(&[&*select; 26])
-        .unwrap_err()
-        .1
-        .ends_with("equal to 25"));
+    assert!(
+        batch(&[&select, &update])
+            .unwrap_err()
+            .1
+            .starts_with("Read and write")
+    );
+    assert!(
+        batch(&[&update, &update])
+            .unwrap_err()
+            .1
+            .ends_with("duplicates")
+    );
+    assert!(
+        batch(&[&*select; 26])
+            .unwrap_err()
+            .1
+            .ends_with("equal to 25")
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Requests that DynamoDB refuses, and its words for them.
 
-use super::cluster::{create, Cluster};
+use super::cluster::{Cluster, create};
 use super::indexes::{change, definition, index, indexed, put, query, refuses, typed};
 use futures::executor::block_on;
 use rangekv_model_dynamo::command::{DynamoCommand, ItemAction, ItemOperation};
@@ -8,7 +8,7 @@ use rangekv_model_dynamo::value::{DynamoValue, Item};
 use rangekv_proto::internal::placement_command::{Kind, UpdateTable};
 use rangekv_router_dynamo::backend::{Backend, RangeSelector};
 use rangekv_router_dynamo::table;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 const ARN: &str = "arn:aws:dynamodb:x:0:table/tab";
 

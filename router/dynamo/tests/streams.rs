@@ -1,16 +1,16 @@
 //! DynamoDB Streams: records, iterators, and the lives of shards.
 
-use super::cluster::{context, create, Cluster};
+use super::cluster::{Cluster, context, create};
 use super::indexes::{put, refuses, typed};
 use futures::executor::block_on;
 use rangekv_model::eval::{Evaluator, Txn};
+use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
 use rangekv_model_dynamo::derived_writes::DerivedWrite;
-use rangekv_model_dynamo::stream::{position_at, StreamShard, TAG};
-use rangekv_model_dynamo::DynamoModel;
+use rangekv_model_dynamo::stream::{StreamShard, TAG, position_at};
 use rangekv_router_dynamo::backend::{Backend, RangeSelector};
 use rangekv_router_dynamo::{streams, table_maintenance};
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -91,10 +91,11 @@ fn each_view_type_has_its_images_and_only_changes_count() {
         ("NEW_AND_OLD_IMAGES", true, true),
     ] {
         let (cluster, arn) = streamed(view);
-        assert!(arn
-            .as_str()
-            .unwrap()
-            .ends_with("table/tab/stream/2023-11-14T22:13:20.000"));
+        assert!(
+            arn.as_str()
+                .unwrap()
+                .ends_with("table/tab/stream/2023-11-14T22:13:20.000")
+        );
         let (item, key) = (
             |n: u64| json!({ "pk": "a", "n": n }),
             typed(json!({ "pk": "a" })),
@@ -136,9 +137,11 @@ fn iterators_begin_where_they_say_in_a_shard_of_several_ranges() {
     cluster.cut(cut(cluster.now_ms()));
     for future in [cut(cluster.now_ms() + 1), shard.seal()] {
         let (context, records) = (context(b"", b"", cluster.now_ms()), cluster.records.lock());
-        assert!(DynamoModel
-            .before_split(&context, &future, &mut Txn::new(&*records))
-            .is_err());
+        assert!(
+            DynamoModel
+                .before_split(&context, &future, &mut Txn::new(&*records))
+                .is_err()
+        );
     }
     let latest = iterator(&cluster, &arn, 0, "LATEST", &Json::Null);
     put(&cluster, json!({ "pk": "b" }));
@@ -235,11 +238,13 @@ fn shards_close_have_children_and_go_after_a_day() {
     later(&cluster, 1);
     refuses(&cluster, "GetRecords", oldest, "TrimmedDataAccess");
     later(&cluster, 15);
-    assert!(cluster
-        .records
-        .lock()
-        .keys()
-        .all(|key| StreamShard::of(key) != Some(closed)));
+    assert!(
+        cluster
+            .records
+            .lock()
+            .keys()
+            .all(|key| StreamShard::of(key) != Some(closed))
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tables, from their creation to their deletion.
 
-use super::cluster::{create, Cluster};
-use serde_json::{json, Value as Json};
+use super::cluster::{Cluster, create};
+use serde_json::{Value as Json, json};
 
 #[test]
 fn a_table_from_creation_to_deletion() {
@@ -27,10 +27,11 @@ fn a_table_from_creation_to_deletion() {
     assert_eq!(c.ok("DescribeTable", table.clone())["Table"], made);
     let protect = |on: bool| json!({ "TableName": "abc", "DeletionProtectionEnabled": on });
     c.ok("UpdateTable", protect(true));
-    assert!(c
-        .refused("DeleteTable", table.clone())
-        .1
-        .contains("protected against deletion"));
+    assert!(
+        c.refused("DeleteTable", table.clone())
+            .1
+            .contains("protected against deletion")
+    );
     c.ok("UpdateTable", protect(false));
     assert_eq!(
         c.ok("DeleteTable", table.clone())["TableDescription"]["TableStatus"],
@@ -75,18 +76,24 @@ fn wrong_definitions() {
         change(&mut request);
         c.refused("CreateTable", request).1
     };
-    assert!(with(&|r| r["KeySchema"][0]["KeyType"] = "RANGE".into())
-        .contains("first KeySchemaElement is not a HASH"));
+    assert!(
+        with(&|r| r["KeySchema"][0]["KeyType"] = "RANGE".into())
+            .contains("first KeySchemaElement is not a HASH")
+    );
     assert!(with(&|r| r["KeySchema"][1]["AttributeName"] = "no".into()).contains("Some index key attributes are not defined in AttributeDefinitions. Keys: [id, no], AttributeDefinitions: [at, id]"));
     assert!(
         with(&|r| drop(r["KeySchema"].as_array_mut().unwrap().pop()))
             .contains("Number of attributes in KeySchema does not exactly match")
     );
-    assert!(with(&|r| r["BillingMode"] = "PROVISIONED".into())
-        .contains("must both be specified when BillingMode is PROVISIONED"));
-    assert!(with(&|r| r["ProvisionedThroughput"] =
-        json!({ "ReadCapacityUnits": 1, "WriteCapacityUnits": 1 }))
-    .contains("Neither ReadCapacityUnits"));
+    assert!(
+        with(&|r| r["BillingMode"] = "PROVISIONED".into())
+            .contains("must both be specified when BillingMode is PROVISIONED")
+    );
+    assert!(
+        with(&|r| r["ProvisionedThroughput"] =
+            json!({ "ReadCapacityUnits": 1, "WriteCapacityUnits": 1 }))
+        .contains("Neither ReadCapacityUnits")
+    );
     assert!(with(&|r| r["GlobalSecondaryIndexes"] = json!([{}])).contains("indexName"));
     assert!(
         with(&|r| r["AttributeDefinitions"][0]["AttributeType"] = "BOOL".into())
@@ -102,10 +109,11 @@ fn throughput_tags_and_time_to_live() {
     let changed = c.ok("UpdateTable", throughput.clone())["TableDescription"].clone();
     assert_eq!(changed["ProvisionedThroughput"]["WriteCapacityUnits"], 4);
     assert_eq!(changed.get("BillingModeSummary"), None);
-    assert!(c
-        .refused("UpdateTable", throughput)
-        .1
-        .contains("will not change"));
+    assert!(
+        c.refused("UpdateTable", throughput)
+            .1
+            .contains("will not change")
+    );
     let arn = changed["TableArn"].clone();
     c.ok("TagResource", json!({ "ResourceArn": arn, "Tags": [{ "Key": "a", "Value": "1" }, { "Key": "b", "Value": "2" }] }));
     c.ok(

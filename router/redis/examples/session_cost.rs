@@ -10,7 +10,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
-use rangekv_model::eval::{EvalContext, Evaluator, Txn, SEED_STEP};
+use rangekv_model::eval::{EvalContext, Evaluator, SEED_STEP, Txn};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedRouteCache;

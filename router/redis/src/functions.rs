@@ -133,7 +133,7 @@ mod tests {
     /// What the range of the libraries would answer after `FUNCTION LOAD`.
     fn record_of(code: &str) -> Bytes {
         use rangekv_model::eval::{EvalContext, Evaluator, Txn};
-        use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+        use rangekv_model_redis::command_codec::{RespVersion, encode_command};
         use rangekv_model_redis::layout::keys::Database;
         let context = EvalContext {
             now_ms: 0,

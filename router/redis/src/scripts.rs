@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rangekv_model_redis::script::{memory_max, ScriptSource};
+use rangekv_model_redis::script::{ScriptSource, memory_max};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Scripts are forgotten when all take more than this, in bytes. On a small store the bound is that of an interpreter.

@@ -44,15 +44,16 @@ mod usage;
 
 pub use commands::clients::{ClientHandle, ClientRegistry, ConnectionControl, ConnectionCounts};
 pub use commands::cluster::{LocalNodeTask, MetaraftCommand};
-pub use commands::info::{human_bytes, LookupTotals, REDIS_VERSION};
+pub use commands::info::{LookupTotals, REDIS_VERSION, human_bytes};
 pub use commands::migrate::Migration;
 pub use commands::sentinel::SentinelView;
-pub use commands::slots::{node_id, ClusterView, StoreView};
+pub use commands::slots::{ClusterView, StoreView, node_id};
 pub use commands::slowlog::SlowEntry;
 pub use frontend::{ClusterMode, Config, NodeServices, RedisFrontend};
 pub use rates::SAMPLE_EVERY_MS;
 pub use usage::{ClientIdentity, ClientUsage};
 
+use RouterAction::{Forward, Get, Local, Multi, Server};
 use acl::audit_log::AuditedCommand;
 use acl::login::LoginState;
 use bytes::Bytes;
@@ -79,12 +80,11 @@ use rangekv_router::dispatch::Dispatcher;
 use rangekv_router::stores::StoreSender;
 use rangekv_router::trace::TraceSampler;
 use recent_pushes::PushLocation;
-pub use replies::router_error;
 use replies::ReplyBuffer;
+pub use replies::router_error;
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
-use RouterAction::{Forward, Get, Local, Multi, Server};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// One Redis connection without its socket: it takes commands, and gives their replies in order.
 pub struct Session {

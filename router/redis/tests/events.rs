@@ -4,10 +4,10 @@ use crate::common;
 
 use bytes::Bytes;
 use common::{Faults, World};
-use rangekv_model::eval::{EvalContext, Evaluator, Txn, LOCK_KEYS};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
-use rangekv_model_redis::layout::keys::{self, Database};
+use rangekv_model::eval::{EvalContext, Evaluator, LOCK_KEYS, Txn};
 use rangekv_model_redis::RedisModel;
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_proto::*;
 use rangekv_router::stores::StoreSender;
 use rangekv_router_redis::pubsub::events::EventForwarder;
@@ -187,9 +187,10 @@ fn a_subscriber_hears_of_changes_through_every_node() {
         node.write("LPUSH l 1");
     }
     assert_eq!(b.received(), message.repeat(2));
-    assert!(a
-        .ask(&format!("{set}Ky"))
-        .contains("Invalid event class character"));
+    assert!(
+        a.ask(&format!("{set}Ky"))
+            .contains("Invalid event class character")
+    );
     let shown = a.ask("CONFIG GET notify*");
     assert_eq!(shown, "*2 $22 notify-keyspace-events $2 $K ");
     assert_eq!(a.ask(&format!("{set}AE")), "+OK ");

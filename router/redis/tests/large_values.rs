@@ -276,9 +276,11 @@ fn what_is_too_long_is_refused_by_a_reply() {
     let mset: [&[u8]; 7] = [b"MSET", b"k", &value, key, b"v", b"k", b"v"];
     let reply = client.ask(&mset);
     assert!(reply.starts_with(b"+OK"), "{reply:?}");
-    assert!(client
-        .ask(&[b"MSET", b"k", &value, other, other])
-        .starts_with(too_long));
+    assert!(
+        client
+            .ask(&[b"MSET", b"k", &value, other, other])
+            .starts_with(too_long)
+    );
     for key in [b"{k}1", b"{k}2"] {
         assert_eq!(bulk(&client.ask(&[b"GET", key])).unwrap(), value);
     }

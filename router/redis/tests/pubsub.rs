@@ -247,7 +247,7 @@ fn random_command(rng: &mut Rng) -> String {
                 "PUBLISH {} {}",
                 pick(rng, &["a", "b", "ab"]),
                 rng.below(100)
-            )
+            );
         }
         14 => return format!("SPUBLISH a {}", rng.below(100)),
         15 => pick(
@@ -272,14 +272,14 @@ fn random_command(rng: &mut Rng) -> String {
                     "COMMAND INFO publish unsubscribe sunsubscribe spublish",
                 ],
             )
-            .to_owned()
+            .to_owned();
         }
         17 => {
             return pick(
                 rng,
                 &["PING", "PING x", "PING x y", "ECHO x", "CLIENT GETNAME"],
             )
-            .to_owned()
+            .to_owned();
         }
         18 => return pick(rng, &["RESET", "SELECT 0", "HELLO 9", "CONFIG", "GET"]).to_owned(),
         19 | 20 => return transaction(rng),

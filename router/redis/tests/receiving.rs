@@ -12,8 +12,8 @@ use rangekv_router_redis::pubsub::{PubSubHub, PubSubRequest};
 use rangekv_router_redis::resp::RequestLimits;
 use rangekv_router_redis::session::{Config, Session};
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The second store has joined later.
 const STORES: [StoreId; 2] = [StoreId(1), StoreId(100_004)];

@@ -3,7 +3,7 @@
 use crate::common;
 
 use bytes::Bytes;
-use common::{apply, one_range, Map, TestNode};
+use common::{Map, TestNode, apply, one_range};
 use parking_lot::Mutex;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_model_redis::RedisModel;
@@ -16,9 +16,9 @@ use rangekv_router_redis::session::{Config, NodeServices, RedisFrontend};
 use rangekv_router_redis::users::{MetadataByName, PasswordHash, Users};
 use std::cell::RefCell;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{channel, Sender};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -511,8 +511,7 @@ async fn scripts_in_a_pipeline_do_not_overtake_questions_about_them() {
         "SET k 1\r\nSCRIPT EXISTS {hash}\r\n{eval}\r\nSCRIPT FLUSH\r\nEVALSHA {hash} 0\r\n\
          SET k 1\r\nSCRIPT FLUSH\r\n{eval}\r\nSCRIPT EXISTS {hash}\r\n"
     );
-    let replies =
-        "+OK\r\n*1\r\n:0\r\n:7\r\n+OK\r\n-NOSCRIPT No matching script. Please use EVAL.\r\n\
+    let replies = "+OK\r\n*1\r\n:0\r\n:7\r\n+OK\r\n-NOSCRIPT No matching script. Please use EVAL.\r\n\
                    +OK\r\n+OK\r\n:7\r\n*1\r\n:1\r\n";
     exchange(&mut stream, pipeline.as_bytes(), replies.as_bytes()).await;
 }

@@ -2,7 +2,7 @@
 
 use crate::common;
 
-use common::{session, Faults, TestNode, World};
+use common::{Faults, TestNode, World, session};
 use parking_lot::Mutex;
 use rangekv_router::trace::{AnsweredTrace, Tracer};
 use std::sync::Arc;

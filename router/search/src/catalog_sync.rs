@@ -1,6 +1,6 @@
 //! Tells a store which indexes exist, so that it has their shards before any query asks for them.
 
-use crate::{catalog, SearchNode};
+use crate::{SearchNode, catalog};
 use futures::future::join_all;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_search::StoreIndexes;

@@ -9,10 +9,10 @@ use rangekv_model_redis::acl::AclRights;
 use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::search::SearchInvocation;
+use rangekv_model_search::ResultRow;
 use rangekv_model_search::args::Result;
 use rangekv_model_search::plan::CursorOptions;
 use rangekv_model_search::replies;
-use rangekv_model_search::ResultRow;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{StoreId, UserNameHash};
 use std::collections::{BTreeMap, VecDeque};
@@ -117,7 +117,9 @@ impl Cursors {
         }
         let bytes = memory.bytes() + own.iter().map(|it| it.memory.bytes()).sum::<usize>();
         if rows.len() > paging.count && !node.reservation().add(2 * bytes) {
-            return Err(format!("OOM your cursors would take {bytes} bytes at this node, which is more than your share: read or delete some"));
+            return Err(format!(
+                "OOM your cursors would take {bytes} bytes at this node, which is more than your share: read or delete some"
+            ));
         }
         open.last_id = (open.last_id + 1) % (1 << COUNTER_BITS);
         let id = u64::from(node.store().0 as u16) << COUNTER_BITS | open.last_id;

@@ -1,13 +1,13 @@
 //! Asks all ranges that hold the keys of a request.
 
-use crate::{reserve, Result, SearchError, SearchNode};
+use crate::{Result, SearchError, SearchNode, reserve};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{FuturesOrdered, StreamExt};
 use prost::Message;
 use rangekv_model_search::wire::{RangeSpan, RangeTask, Request, Response};
 use rangekv_proto::EvaluatorId;
-use rangekv_router::client::{each_range, ClusterClient, RangeIterator};
+use rangekv_router::client::{ClusterClient, RangeIterator, each_range};
 use rangekv_router::dispatch::RangeCommand;
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,10 +1,10 @@
 //! The commands that change indexes, and the deletion of documents by `FT.DROPINDEX DD`.
 
 use crate::fan_out::{ask, ask_all};
-use crate::{reserve, Result, RunningSearch, SearchError, SearchNode};
+use crate::{Result, RunningSearch, SearchError, SearchNode, reserve};
 use bytes::Bytes;
 use rangekv_model_redis::acl::AclRights;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::reply;

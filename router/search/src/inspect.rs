@@ -1,7 +1,7 @@
 //! `FT.EXPLAIN` and `FT.TAGVALS`.
 
 use crate::fan_out::ask_all;
-use crate::{reserve, Result, RunningSearch, SearchNode};
+use crate::{Result, RunningSearch, SearchNode, reserve};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model_redis::reply::ReplyWriter;

@@ -17,28 +17,28 @@ use bytes::Bytes;
 use cursors::Cursors;
 use definitions::DefinitionCache;
 use fan_out::{ask, ask_all, ask_stores};
-use futures::future::{try_join, OptionFuture};
 use futures::FutureExt;
+use futures::future::{OptionFuture, try_join};
 use prost::Message;
-use rangekv_model::memory::{new_guard, MemoryCheck};
+use rangekv_model::memory::{MemoryCheck, new_guard};
 use rangekv_model::time_budget;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_redis::table::action::SearchCommand;
-use rangekv_model_search::args::{quoted, upper, ArgParser};
+use rangekv_model_search::args::{ArgParser, quoted, upper};
 use rangekv_model_search::guard::TIME_MAX_MS;
 use rangekv_model_search::plan::{
     Aggregation, CursorOptions, HitListOptions, QueryOutput, QueryPlan,
 };
 use rangekv_model_search::schema::DocumentAccess;
 use rangekv_model_search::wire::{Entry, Hit, RangeTask, Request, Response, Statistics};
-use rangekv_model_search::{replies, AggregatePipeline, ResultRow, TopHitsMerger};
+use rangekv_model_search::{AggregatePipeline, ResultRow, TopHitsMerger, replies};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{RangeId, StoreId, UserNameHash};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::retry::RouterError;
-use statistics::{is_close, TermStatsCache, TermStatsKeys};
+use statistics::{TermStatsCache, TermStatsKeys, is_close};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 pub use catalog_sync::follow_catalogs;
@@ -372,7 +372,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
             first.set_task(RangeTask::First);
             match self.first_hits(plan, first, &memory).await {
                 Ok(Response { total, hits, .. }) => {
-                    return at_once(&hits, total as usize - hits.len())
+                    return at_once(&hits, total as usize - hits.len());
                 }
                 // Pages need less memory. Any other error recurs with them.
                 Err(SearchError::Reply(_)) => memory.release(),

@@ -3,12 +3,12 @@
 //! Invariant: ranges don't filter by key, so a definition is sent to them only after [`RunningSearch::authorize`], also if it is a guess.
 
 use crate::cursors::CURSORS_MAX;
-use crate::{catalog, Result, RunningSearch, SearchNode};
+use crate::{Result, RunningSearch, SearchNode, catalog};
 use bytes::Bytes;
 use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_model_search::no_index;
 use rangekv_model_search::replies::CursorCounts;
-use rangekv_model_search::schema::{authorize, DocumentAccess, FtCreateOptions};
+use rangekv_model_search::schema::{DocumentAccess, FtCreateOptions, authorize};
 use rangekv_model_search::wire::Entry;
 
 impl<C: SearchNode> RunningSearch<'_, C> {

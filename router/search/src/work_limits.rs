@@ -3,8 +3,8 @@
 //! Each piece of work has its own memory guard. What a command keeps between two pieces is in its reservation. So an
 //! aggregation over many pages pays for what it keeps, not for what has passed through it.
 
-use crate::{Result, RunningSearch, SearchNode, NO_MEMORY};
-use futures::future::{select, Either};
+use crate::{NO_MEMORY, Result, RunningSearch, SearchNode};
+use futures::future::{Either, select};
 use rangekv_model::{memory, meter};
 use rangekv_model_search::{args, guard};
 use std::pin::pin;

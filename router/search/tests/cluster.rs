@@ -2,17 +2,17 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::eval::{EvalContext, Evaluator, SEED_STEP, Txn, View, Visitor};
 use rangekv_model::journal::{
-    lock_key_bytes, Bounds, JournalChanges, JournalFilter, JournalSource, WrittenKeysJournal,
+    Bounds, JournalChanges, JournalFilter, JournalSource, WrittenKeysJournal, lock_key_bytes,
 };
+use rangekv_model_redis::RedisModel;
 use rangekv_model_redis::acl::AclRights;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::layout::keys::{self, ClosedDatabases, Database};
 use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_redis::table::action::{CrossNodeCommand, RouterAction};
 use rangekv_model_redis::table::spec;
-use rangekv_model_redis::RedisModel;
 use rangekv_model_search::{SearchModel, StoreIndexes};
 use rangekv_proto::reservation::{MemoryPool, Reservation};
 use rangekv_proto::{ClusterVersion, EvaluatorId};
@@ -96,16 +96,16 @@ struct Open(Store, Arc<Written>);
 
 impl WrittenKeysJournal for Open {
     fn backlog(&self) -> Option<usize> {
-        Some(self.1 .1.lock().keys().map(|it| lock_key_bytes(it)).sum())
+        Some(self.1.1.lock().keys().map(|it| lock_key_bytes(it)).sum())
     }
 
     fn lock_keys(&self) -> Option<Vec<Bytes>> {
-        Some(self.1 .1.lock().keys().cloned().collect())
+        Some(self.1.1.lock().keys().cloned().collect())
     }
 
     /// A few keys never settle after a write.
     fn changes(&self, settled_max: usize) -> Option<JournalChanges> {
-        let (mut store, lock_keys) = (self.0 .0.lock(), self.1 .1.lock());
+        let (mut store, lock_keys) = (self.0.0.lock(), self.1.1.lock());
         store.snapshots += 1;
         let is_held = |key: &Bytes| lock_keys[key] && key.ends_with(b"17\0\x01");
         let (unsettled, mut settled): (Vec<_>, Vec<_>) =
@@ -122,13 +122,13 @@ impl WrittenKeysJournal for Open {
     }
 
     fn forget(&self, changes: &JournalChanges) {
-        let mut lock_keys = self.1 .1.lock();
+        let mut lock_keys = self.1.1.lock();
         lock_keys.retain(|lock_key, _| changes.settled.binary_search(lock_key).is_err());
     }
 
     fn add(&self, lock_keys: Vec<Bytes>) {
         let lock_keys = lock_keys.into_iter().map(|it| (it, false));
-        self.1 .1.lock().extend(lock_keys);
+        self.1.1.lock().extend(lock_keys);
     }
 }
 

@@ -103,15 +103,19 @@ fn errors_quote_what_is_wrong() {
         FT._LIST → [shop]
     ",
     );
-    assert!(shop()
-        .run(&format!("FT.SEARCH shop {}", "(".repeat(100_000)))
-        .contains("nested too deeply"));
-    assert!(shop()
-        .run(&format!(
-            "FT.AGGREGATE shop * FILTER {}1",
-            "1+".repeat(100_000)
-        ))
-        .contains("too many parts"));
+    assert!(
+        shop()
+            .run(&format!("FT.SEARCH shop {}", "(".repeat(100_000)))
+            .contains("nested too deeply")
+    );
+    assert!(
+        shop()
+            .run(&format!(
+                "FT.AGGREGATE shop * FILTER {}1",
+                "1+".repeat(100_000)
+            ))
+            .contains("too many parts")
+    );
 }
 
 #[test]

@@ -177,11 +177,7 @@ fn escaped(word: &str) -> String {
 }
 
 fn stem(word: &str) -> &str {
-    if word.starts_with("ink") {
-        "ink"
-    } else {
-        word
-    }
+    if word.starts_with("ink") { "ink" } else { word }
 }
 
 fn letters(word: &str, skipped: usize, count: usize) -> String {

@@ -1,6 +1,6 @@
 //! Who may use an index, and which keys `DD` deletes.
 
-use crate::cluster::{words, Cluster};
+use crate::cluster::{Cluster, words};
 use crate::commands::check;
 use futures::FutureExt;
 use rangekv_model_redis::acl::AclRights;

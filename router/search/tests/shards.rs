@@ -3,8 +3,8 @@
 use crate::cluster::Cluster;
 use rangekv_model_search::StoreIndexes;
 use rangekv_router_search::follow_catalogs;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// An index of 300 documents.
 fn filled() -> Cluster {

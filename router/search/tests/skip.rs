@@ -1,6 +1,6 @@
 //! Which keys an index with `SKIPINITIALSCAN` has.
 
-use crate::cluster::{words, Cluster};
+use crate::cluster::{Cluster, words};
 use crate::commands::check;
 use futures::FutureExt;
 use rangekv_model_redis::internal::InternalCommand;

@@ -1,6 +1,6 @@
 //! Graphs against exact search.
 
-use crate::cluster::{words, Cluster};
+use crate::cluster::{Cluster, words};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};

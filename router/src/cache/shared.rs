@@ -9,8 +9,8 @@
 use super::{RequestTarget, Routes};
 use crate::sync::{AtomicU64, RwLock};
 use rangekv_proto::{RequestError, Route};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The cache of routes that all connections of a process share.
 #[derive(Debug, Default)]

@@ -3,9 +3,9 @@
 //! Meanwhile the call keeps its place in the request stream, and nothing is sent behind it. Its entry among the calls in flight stands
 //! for the question, or for the wait before the next one.
 
+use super::Dispatcher;
 use super::call::{CallOutcome, RangeCall};
 use super::request_stream::PROBE_TERM;
-use super::Dispatcher;
 use crate::ambiguous_result::{AmbiguousWrite, WriteIdAllocator, WriteIdBlock, WriteResolution};
 use crate::bugs::{self, Bug};
 use crate::retry::RouterError;

@@ -5,7 +5,7 @@
 //! - follower-keeps-order: the calls of a request stream either all wait for answers, or are all at the leader. Those that wait are
 //!   evaluated in their order. If one of them can't be, or another kind of call follows, all go to the leader, in order.
 
-use super::{note, CallOutcome, Dispatcher, RangeCall};
+use super::{CallOutcome, Dispatcher, RangeCall, note};
 use crate::stores::StoreSender;
 use rangekv_proto::read_index::ReadIndex;
 use rangekv_proto::{RangeId, Response};

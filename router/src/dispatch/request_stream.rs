@@ -1,7 +1,7 @@
 //! Request streams: the calls to one range, which go to one store in one term.
 
 use super::call::RangeCall;
-use rangekv_proto::{RequestError, Route, StoreId, INITIAL_TERM};
+use rangekv_proto::{INITIAL_TERM, RequestError, Route, StoreId};
 use std::collections::VecDeque;
 use std::hash::Hasher;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Orders of events that random tests hardly meet.
 
 use super::*;
-use rangekv_proto::read_index::{decode_question, ReadIndex};
+use rangekv_proto::read_index::{ReadIndex, decode_question};
 use rangekv_proto::{Epoch, EvaluatorId, LeaderHint, PeerCall, Replica, ReplicaId, ReplicaRole};
 
 /// Loses all requests. The test gives the responses.
@@ -107,9 +107,11 @@ fn a_call_under_which_two_stores_are_lost_goes_to_no_third() {
         if is_at_work {
             calls.on_response(token, Err(RequestError::AtWork), now_ms, &Silent);
         }
-        assert!(calls
-            .on_response(token, broken(), now_ms, &Silent)
-            .is_none());
+        assert!(
+            calls
+                .on_response(token, broken(), now_ms, &Silent)
+                .is_none()
+        );
         for call in calls.take_due(now_ms + 500, &mut Vec::new()).unwrap() {
             calls.start(call, calls.lookup(b"b"), now_ms + 500, &Silent);
         }
@@ -185,7 +187,7 @@ fn a_write_to_a_deposed_leader_is_asked_for() {
 #[test]
 fn a_release_is_repeated_until_a_broken_link_is_back() {
     use crate::cache::RequestTarget;
-    use crate::txn::{lock_resolver::LOCK_RESOLVER_TOKENS, SharedTxnState};
+    use crate::txn::{SharedTxnState, lock_resolver::LOCK_RESOLVER_TOKENS};
 
     let cache = Arc::new(SharedRouteCache::new());
     let all = SharedTxnState::new(
@@ -259,7 +261,7 @@ impl StoreSender for Follower {
         _: EvaluatorId,
         command: &Bytes,
     ) -> Option<Bytes> {
-        assert_eq!(leader.index, range.0 .0, "the answer is for another range");
+        assert_eq!(leader.index, range.0.0, "the answer is for another range");
         Some(command.clone()).filter(|it| it != "slow")
     }
     fn local_routes(&self) -> Vec<Route> {

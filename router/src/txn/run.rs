@@ -38,22 +38,22 @@ use super::batch::TxnBatch;
 use super::lock_resolver::LOCK_RESOLVER_TOKENS;
 use super::path_choice::{AttemptStrategy, TxnPath, TxnPathInputs};
 use super::wire::{self, Answer, TxnAttemptId};
-use super::work::{lock_keys_of, TxnNextStep, TxnProperties, TxnWork, Vote};
-use super::{count, SharedTxnState};
+use super::work::{TxnNextStep, TxnProperties, TxnWork, Vote, lock_keys_of};
+use super::{SharedTxnState, count};
 use crate::cache::{RequestTarget, RouteSnapshot};
 use crate::retry::RouterError;
 use crate::stores::{Reservation, StoreSender};
 use crate::trace;
 use bytes::Bytes;
-use rangekv_proto::internal::txn_request::{Prepare, Reserve, Step};
 use rangekv_proto::internal::SequencerHint;
+use rangekv_proto::internal::txn_request::{Prepare, Reserve, Step};
 use rangekv_proto::{
     ReplySink, RequestBody, RequestError, Response, Route, StoreId, TraceMark, UserNameHash,
 };
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The highest bits of the tokens of a run's requests. Other requests of a session have others.
 pub const TOKENS: u64 = 0b110 << 61;
@@ -473,10 +473,10 @@ impl TxnCoordinator {
                 return self.vote(&sub_requests, io, fill);
             }
             TxnNextStep::SpeculativeRun { sub_requests, dry } => {
-                return self.speculative_run(&sub_requests, &dry, io)
+                return self.speculative_run(&sub_requests, &dry, io);
             }
             TxnNextStep::CommitSpeculativeRun(idempotency_records) => {
-                return self.commit_speculative_run(&idempotency_records, io)
+                return self.commit_speculative_run(&idempotency_records, io);
             }
             TxnNextStep::Reply(reply) => {
                 debug_assert!(self.attempt.participants.iter().all(|it| it.steps == 0));

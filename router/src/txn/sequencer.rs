@@ -19,18 +19,18 @@ use super::batch::{MemberOutcome, TxnBatch};
 use super::expiring_set::ExpiringSet;
 use super::run::{BatchContext, TxnIo, TxnResult};
 use super::work::BatchMember;
-use super::{count, sequencer_hints, SharedTxnState, TxnCoordinator, TxnFailure};
+use super::{SharedTxnState, TxnCoordinator, TxnFailure, count, sequencer_hints};
 use crate::cache::RequestTarget;
 use crate::dispatch::IdHasher;
+use MemberOutcome::{Fenced, Included, Postponed};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::{SequencerHint, SequencerReply, SequencerRequest};
 use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::BuildHasherDefault;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use MemberOutcome::{Fenced, Included, Postponed};
+use std::sync::atomic::Ordering;
 
 /// The most members of a batch, and the most bytes of their requests.
 const MEMBERS_MAX: usize = 128;

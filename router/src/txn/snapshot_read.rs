@@ -10,8 +10,8 @@
 //! after it. A store that answers before any other is asked may use the stamp at which it began: then that is the moment.
 
 use super::run::TxnIo;
-use super::work::{SubRequest, OPTIMISTIC_READS_MAX};
-use super::{count, SharedTxnState, TxnFailure};
+use super::work::{OPTIMISTIC_READS_MAX, SubRequest};
+use super::{SharedTxnState, TxnFailure, count};
 use crate::bugs::{self, Bug};
 use crate::cache::Routes;
 use crate::stores::StoreSender;

@@ -5,12 +5,12 @@ use crate::stores::StoreSender;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::txn_request::Kind;
-use rangekv_proto::internal::{txn_reply, TxnReply, TxnRequest};
+use rangekv_proto::internal::{TxnReply, TxnRequest, txn_reply};
 use rangekv_proto::{ReplySink, RequestBody, RequestError, Response, Route, TraceMark};
 use std::sync::Arc;
 
-pub use rangekv_proto::internal::ParticipantAddress;
 pub use rangekv_proto::TxnAttemptId;
+pub use rangekv_proto::internal::ParticipantAddress;
 pub use txn_reply::Kind as Answer;
 
 /// The body of a message about an attempt.

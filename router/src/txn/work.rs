@@ -2,8 +2,8 @@
 
 use crate::cache::Routes;
 use bytes::Bytes;
-use rangekv_proto::internal::IdempotencyRecord;
 use rangekv_proto::EvaluatorId;
+use rangekv_proto::internal::IdempotencyRecord;
 use std::any::Any;
 
 /// How often what is read may turn out not to be of one moment, before it is locked.

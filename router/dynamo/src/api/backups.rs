@@ -6,17 +6,17 @@
 use super::tables::{self, latest, read_billing};
 use super::{encryption, throughput, transfers};
 use crate::backend::Backend;
-use crate::error::{invalid, DynamoError, Exception, Result};
+use crate::error::{DynamoError, Exception, Result, invalid};
 use crate::indexes::define;
-use crate::request::{check_table_name, constraint, RequestParams};
+use crate::request::{RequestParams, check_table_name, constraint};
 use crate::table::{self, describe, seconds};
-use crate::{table_maintenance, unsupported, CallerContext};
-use rangekv_model_dynamo::restore_record::{copy_of, is_loading};
-use rangekv_proto::backup::table_backup::State;
-use rangekv_proto::backup::TableBackup;
-use rangekv_proto::internal::{TableRecord, TableRestore};
-use serde_json::{json, Map, Value as Json};
+use crate::{CallerContext, table_maintenance, unsupported};
 use Exception::ContinuousBackupsUnavailable;
+use rangekv_model_dynamo::restore_record::{copy_of, is_loading};
+use rangekv_proto::backup::TableBackup;
+use rangekv_proto::backup::table_backup::State;
+use rangekv_proto::internal::{TableRecord, TableRestore};
+use serde_json::{Map, Value as Json, json};
 
 /// Most backups of all tables. Their records are in range 1.
 const BACKUPS_MAX: usize = 10_000;
@@ -176,7 +176,9 @@ pub async fn create<B: Backend>(
         return Err(constraint(name, "BackupName", rule));
     }
     if backend.table_backups().await?.len() >= BACKUPS_MAX {
-        let why = format!("Subscriber limit exceeded: there are {BACKUPS_MAX} backups of tables, the most there may be");
+        let why = format!(
+            "Subscriber limit exceeded: there are {BACKUPS_MAX} backups of tables, the most there may be"
+        );
         return Err(DynamoError::new(Exception::LimitExceeded, why));
     }
     let (table, created_ms) = stored(backend, table).await?;

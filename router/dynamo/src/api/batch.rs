@@ -4,14 +4,14 @@
 //! failed and no operation was carried out, the request fails.
 
 use super::items::{about, check_size, key_of, usable};
-use crate::backend::{not_understood, Backend, RangeSelector};
+use crate::backend::{Backend, RangeSelector, not_understood};
 use crate::capacity::{self, CapacityDetail, ConsumedUnits};
 use crate::cross_range;
-use crate::error::{invalid, DynamoError, Exception, Result};
+use crate::error::{DynamoError, Exception, Result, invalid};
 use crate::indexes;
 use crate::json::{self, item_json};
-use crate::request::{check_table_name, empty, table_of_arn, RequestParams};
-use crate::table::{check_key, plan, NOT_THE_SCHEMA};
+use crate::request::{RequestParams, check_table_name, empty, table_of_arn};
+use crate::table::{NOT_THE_SCHEMA, check_key, plan};
 use bytes::Bytes;
 use futures::future::join_all;
 use rangekv_model_dynamo::command::{
@@ -20,7 +20,7 @@ use rangekv_model_dynamo::command::{
 use rangekv_model_dynamo::fast_path::EncodedItem;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::ClusterClient;
-use serde_json::{json, Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 //! would expect that disabling the key makes the table unreadable.
 
 use crate::backend::Backend;
-use crate::error::{invalid_parameter, Result};
+use crate::error::{Result, invalid_parameter};
 use crate::request::RequestParams;
 
 /// Whether the request turns encryption on or off; `None` = it does not say. Fails if the cluster can't give what it asks for.

@@ -1,7 +1,7 @@
 //! Writes [encoded items](EncodedItems) as JSON, without decoding them first.
 
-use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use rangekv_model_dynamo::encoded_items::EncodedItems;
 use rangekv_model_dynamo::item_codec::{DecodeCursor, ValueHeader};
 use rangekv_model_dynamo::number::Number;
@@ -107,7 +107,7 @@ fn text(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
 mod tests {
     use super::*;
     use crate::json::item;
-    use serde_json::{json, Value as Json};
+    use serde_json::{Value as Json, json};
 
     #[test]
     fn all_types_are_written_as_they_were_read() {

@@ -1,25 +1,25 @@
 //! PutItem, GetItem, UpdateItem, DeleteItem.
 
-use crate::backend::{not_understood, try_in_range, Backend, RangeSelector};
+use crate::backend::{Backend, RangeSelector, not_understood, try_in_range};
 use crate::capacity::{self, CapacityDetail, ConsumedUnits};
 use crate::cross_range;
-use crate::error::{invalid, DynamoError, Exception, Result};
-use crate::expressions::{self, check_update_keys, ParsedExpressions};
+use crate::error::{DynamoError, Exception, Result, invalid};
+use crate::expressions::{self, ParsedExpressions, check_update_keys};
 use crate::indexes;
-use crate::json::{self, body, item_json, ItemSerializer};
+use crate::json::{self, ItemSerializer, body, item_json};
 use crate::request::RequestParams;
 use crate::table::{self, check_key};
 use rangekv_model_dynamo::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
     TableInfo,
 };
-use rangekv_model_dynamo::expr::path::{project, DocumentPath};
 use rangekv_model_dynamo::expr::ExpressionKind;
-use rangekv_model_dynamo::value::{item_size, Item, ITEM_BYTES_MAX};
+use rangekv_model_dynamo::expr::path::{DocumentPath, project};
+use rangekv_model_dynamo::value::{ITEM_BYTES_MAX, Item, item_size};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::ClusterClient;
 use serde::Serialize;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::sync::Arc;
 
 /// An operation on one item, read from a request and not yet checked against its table.

@@ -2,19 +2,19 @@
 
 use super::item_json;
 use super::items::usable;
-use crate::backend::{next_page, Backend};
+use crate::backend::{Backend, next_page};
 use crate::capacity::{self, CapacityDetail, ConsumedUnits};
-use crate::error::{invalid, invalid_parameter, DynamoError, Result};
+use crate::error::{DynamoError, Result, invalid, invalid_parameter};
 use crate::expressions::{self, ParsedExpressions};
 use crate::indexes;
-use crate::json::{body, ItemSerializer};
+use crate::json::{ItemSerializer, body};
 use crate::key_condition::{self, KeyBounds};
-use crate::request::{check_table_name, RequestParams};
-use crate::table::{check_key, NOT_THE_SCHEMA};
+use crate::request::{RequestParams, check_table_name};
+use crate::table::{NOT_THE_SCHEMA, check_key};
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{ScanPageRequest, ScanPageResult, TableInfo};
-use rangekv_model_dynamo::expr::ast::Condition;
 use rangekv_model_dynamo::expr::ExpressionKind;
+use rangekv_model_dynamo::expr::ast::Condition;
 use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::KeyAttribute;

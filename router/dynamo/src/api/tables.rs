@@ -2,16 +2,16 @@
 
 use super::{encryption, tags, throughput};
 use crate::backend::Backend;
-use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result};
+use crate::error::{DynamoError, Exception, Result, invalid, invalid_parameter};
 use crate::indexes::define;
 use crate::json;
-use crate::request::{check_attribute_name, check_table_name, missing, RequestParams};
+use crate::request::{RequestParams, check_attribute_name, check_table_name, missing};
 use crate::table::{describe, table_not_found};
-use crate::{streams, table_maintenance, CallerContext};
+use crate::{CallerContext, streams, table_maintenance};
 use rangekv_model_dynamo::restore_record::is_loading;
-use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::TableRecord;
-use serde_json::{json, Value as Json};
+use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
+use serde_json::{Value as Json, json};
 use std::sync::Arc;
 
 const TABLE_CLASSES: [&str; 2] = ["STANDARD", "STANDARD_INFREQUENT_ACCESS"];

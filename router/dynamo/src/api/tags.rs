@@ -4,10 +4,10 @@
 
 use super::tables::{change, latest};
 use crate::backend::Backend;
-use crate::error::{invalid, DynamoError, Exception, Result};
-use crate::request::{check_table_name, missing, table_of_arn, RequestParams};
+use crate::error::{DynamoError, Exception, Result, invalid};
+use crate::request::{RequestParams, check_table_name, missing, table_of_arn};
 use rangekv_proto::internal::TableRecord;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
 /// Most tags of a table.

@@ -3,9 +3,9 @@
 //! Every description has a `WarmThroughput`, as in DynamoDB. Terraform waits for its `Status`.
 
 use crate::error::Result;
-use crate::request::{constraint, RequestParams};
+use crate::request::{RequestParams, constraint};
 use rangekv_proto::internal::Throughput;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 /// What an on-demand table of DynamoDB begins with: units per second for reading and writing.
 const ON_DEMAND_WARM: (u64, u64) = (12_000, 4_000);

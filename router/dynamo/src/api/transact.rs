@@ -7,14 +7,14 @@
 //! repetition is recognized. The record is written with the items. If it belongs in another range than
 //! these, that makes a transaction across ranges, too.
 
-use super::items::{self, key_of, usable, UncheckedItemRequest};
-use crate::backend::{not_understood, try_in_range, Backend};
+use super::items::{self, UncheckedItemRequest, key_of, usable};
+use crate::backend::{Backend, not_understood, try_in_range};
 use crate::capacity::{self, CapacityDetail, ConsumedUnits};
 use crate::cross_range::{self, ItemTransaction};
-use crate::error::{invalid, DynamoError, Exception, Result};
+use crate::error::{DynamoError, Exception, Result, invalid};
 use crate::indexes;
 use crate::json::item_json;
-use crate::request::{check_length, missing, RequestParams};
+use crate::request::{RequestParams, check_length, missing};
 use crate::table::check_key;
 use rangekv_model_dynamo::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
@@ -22,10 +22,10 @@ use rangekv_model_dynamo::command::{
 use rangekv_model_dynamo::idempotency::IdempotencyToken;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::InvalidOperation;
-use rangekv_model_dynamo::value::{item_size, DynamoValue};
+use rangekv_model_dynamo::value::{DynamoValue, item_size};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::ClusterClient;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -6,16 +6,16 @@
 use super::backups::{give_up, members, read_time, recoverable_time, usable};
 use super::encryption;
 use super::tables::{add_to_catalog, define_table};
-use crate::backend::Backend;
-use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result};
-use crate::request::{constraint, table_of_arn, RequestParams};
-use crate::table::{arn_of_name, seconds};
 use crate::CallerContext;
+use crate::backend::Backend;
+use crate::error::{DynamoError, Exception, Result, invalid, invalid_parameter};
+use crate::request::{RequestParams, constraint, table_of_arn};
+use crate::table::{arn_of_name, seconds};
 use rangekv_model_dynamo::restore_record::awaiting_import;
+use rangekv_proto::ClusterVersion;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::ClusterVersion;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 /// Most records of imports and exports. They are in range 1, and the oldest ended one of the table with the most makes room.
 const TRANSFERS_MAX: usize = 500;
@@ -175,7 +175,7 @@ impl ImportInput {
                 header: csv.map_or(Ok(None), |it| it.texts("HeaderList"))?,
             },
             _ if csv.is_some() => {
-                return invalid("InputFormatOptions are only for the InputFormat CSV")
+                return invalid("InputFormatOptions are only for the InputFormat CSV");
             }
             _ => ImportFormat::Json,
         };
@@ -284,7 +284,9 @@ impl ImportExportNames {
         bucket: &str,
     ) -> Result<TableTransfer> {
         if !backend.has_bucket(bucket) {
-            let why = format!("The bucket {bucket:.255} is not open to imports and exports: start the nodes with --dynamo-bucket {bucket:.255}");
+            let why = format!(
+                "The bucket {bucket:.255} is not open to imports and exports: start the nodes with --dynamo-bucket {bucket:.255}"
+            );
             return invalid(why);
         }
         let names = self.repeated.split(' ');

@@ -4,9 +4,9 @@
 
 use crate::api::tables::{in_use, read_units, unchanged};
 use crate::api::throughput;
-use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result, INVALID};
+use crate::error::{DynamoError, Exception, INVALID, Result, invalid, invalid_parameter};
 use crate::request::{
-    check_attribute_name, check_length, check_table_name, missing, RequestParams,
+    RequestParams, check_attribute_name, check_length, check_table_name, missing,
 };
 use crate::unsupported;
 use rangekv_model_dynamo::restore_record::is_defined_as;
@@ -63,7 +63,9 @@ pub fn create(request: &RequestParams<'_>, record: &mut TableRecord) -> Result<(
         return Ok(());
     }
     if record.indexes.is_empty() {
-        return invalid_parameter("Number of attributes in KeySchema does not exactly match number of attributes defined in AttributeDefinitions");
+        return invalid_parameter(
+            "Number of attributes in KeySchema does not exactly match number of attributes defined in AttributeDefinitions",
+        );
     }
     invalid_parameter(format!(
         "Some AttributeDefinitions are not used. AttributeDefinitions: [{}], keys used: [{}]",
@@ -82,15 +84,21 @@ pub fn update(request: &RequestParams<'_>, record: &mut TableRecord) -> Result<(
         let actions = ["Create", "Update", "Delete"].into_iter();
         let mut actions = actions.filter_map(|action| Some((action, update.get(action)?)));
         let Some((action, body)) = actions.next() else {
-            return invalid_parameter("One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create, GlobalSecondaryIndexUpdate.Delete must not be null");
+            return invalid_parameter(
+                "One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create, GlobalSecondaryIndexUpdate.Delete must not be null",
+            );
         };
         if actions.next().is_some() {
-            return invalid_parameter("Only one global secondary index action is allowed per GlobalSecondaryIndexUpdate object");
+            return invalid_parameter(
+                "Only one global secondary index action is allowed per GlobalSecondaryIndexUpdate object",
+            );
         }
         let body = RequestParams::of(body)?;
         let name = read_name(&body)?;
         if !seen.insert(name) {
-            return invalid_parameter(format!("Only one global secondary index update per index is allowed simultaneously. Index: {name}"));
+            return invalid_parameter(format!(
+                "Only one global secondary index update per index is allowed simultaneously. Index: {name}"
+            ));
         }
         match action {
             "Create" => create_later(request, &body, record)?,
@@ -168,9 +176,13 @@ pub fn check_throughput(record: &TableRecord, is_new: bool) -> Result<()> {
         return Ok(());
     };
     invalid_parameter(match (is_new, record.on_demand) {
-        (true, true) => format!("ProvisionedThroughput should not be specified for index: {name} when BillingMode is PAY_PER_REQUEST"),
+        (true, true) => format!(
+            "ProvisionedThroughput should not be specified for index: {name} when BillingMode is PAY_PER_REQUEST"
+        ),
         (true, false) => format!("ProvisionedThroughput is not specified for index: {name}"),
-        (false, true) => format!("Neither ReadCapacityUnits nor WriteCapacityUnits can be specified for index: {name} when BillingMode is PAY_PER_REQUEST"),
+        (false, true) => format!(
+            "Neither ReadCapacityUnits nor WriteCapacityUnits can be specified for index: {name} when BillingMode is PAY_PER_REQUEST"
+        ),
         (false, false) => format!("ProvisionedThroughput must be specified for index: {name}"),
     })
 }
@@ -192,7 +204,9 @@ fn create_later(
     let used = used_types(record);
     for KeyRecord { name, kind } in index.partition.iter().chain(&index.sort) {
         if let Some(old) = used.get(name.as_str()).filter(|old| *old != kind) {
-            return invalid_parameter(format!("Attributes cannot be redefined. Please check that your attribute has the same type as previously defined. Attribute: {name} Existing type: {old} New type: {kind}"));
+            return invalid_parameter(format!(
+                "Attributes cannot be redefined. Please check that your attribute has the same type as previously defined. Attribute: {name} Existing type: {old} New type: {kind}"
+            ));
         }
     }
     if record.indexes.iter().any(|other| other.name == index.name) {
@@ -202,7 +216,9 @@ fn create_later(
         ));
     }
     if record.indexes.iter().filter(|other| !other.local).count() >= GLOBAL_MAX {
-        let why = format!("Subscriber limit exceeded: Number of global secondary indexes exceeds per-table limit of {GLOBAL_MAX}");
+        let why = format!(
+            "Subscriber limit exceeded: Number of global secondary indexes exceeds per-table limit of {GLOBAL_MAX}"
+        );
         return Err(DynamoError::new(Exception::LimitExceeded, why));
     }
     index.backfill = Some(Backfill::default());
@@ -360,10 +376,14 @@ fn read_keys(
         } else if hashes > 1 && max == 1 {
             "Invalid KeySchema: The second KeySchemaElement is not a RANGE key type".into()
         } else if is_hash && hashes <= at {
-            format!("{INVALID}All HASH key attributes must precede RANGE key attributes in the KeySchema")
+            format!(
+                "{INVALID}All HASH key attributes must precede RANGE key attributes in the KeySchema"
+            )
         } else if hashes.max(at + 1 - hashes) > max {
             let role = if is_hash { "HASH" } else { "RANGE" };
-            format!("{INVALID}The KeySchema exceeds the maximum allowed number of {role} key attributes")
+            format!(
+                "{INVALID}The KeySchema exceeds the maximum allowed number of {role} key attributes"
+            )
         } else if names.contains(&name) && schema.len() == 2 && !is_hash {
             "Both the Hash Key and the Range Key element in the KeySchema have the same name".into()
         } else if names.contains(&name) {

@@ -15,7 +15,7 @@ use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::value::Item;
 use rangekv_proto::internal::{Backfill, IndexRecord, KeyRecord, TableRecord};
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 /// The index, as evaluation sees it.
 pub fn model(record: &IndexRecord) -> Result<SecondaryIndex> {

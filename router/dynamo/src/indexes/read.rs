@@ -4,17 +4,17 @@
 //! the items of the entries that pass.
 
 use crate::api::items;
-use crate::api::pages::{after, damaged, scan_ranges, PAGE_BYTES_MAX};
-use crate::backend::{not_understood, Backend};
-use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result};
+use crate::api::pages::{PAGE_BYTES_MAX, after, damaged, scan_ranges};
+use crate::backend::{Backend, not_understood};
+use crate::error::{DynamoError, Exception, Result, invalid, invalid_parameter};
 use rangekv_model_dynamo::command::{
     DynamoReply, ItemAction, OperationResult, ScanPageRequest, ScanPageResult,
 };
 use rangekv_model_dynamo::expr::ast::Condition;
-use rangekv_model_dynamo::expr::path::{project, DocumentPath};
+use rangekv_model_dynamo::expr::path::{DocumentPath, project};
 use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::schema::KeySchema;
-use rangekv_model_dynamo::value::{item_size, Item};
+use rangekv_model_dynamo::value::{Item, item_size};
 use rangekv_proto::internal::{IndexRecord, TableRecord};
 use std::collections::BTreeSet;
 use std::sync::Arc;

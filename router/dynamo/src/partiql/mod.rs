@@ -20,12 +20,12 @@ mod to_expressions;
 
 pub use multi_statement::{batch, transaction};
 
+use super::CallerContext;
 use super::backend::Backend;
-use super::error::{invalid, DynamoError, Result};
+use super::error::{DynamoError, Result, invalid};
 use super::json;
 use super::request::{self, RequestParams};
-use super::CallerContext;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use single_item::SingleItemRequest;
 use statement::{Statement, StatementAction};
 
@@ -44,7 +44,7 @@ pub async fn execute<B: Backend>(
     let statement = read(caller, &request)?;
     match statement.action {
         StatementAction::Select { .. } => {
-            return select::page(backend, &statement, &request, limit).await
+            return select::page(backend, &statement, &request, limit).await;
         }
         StatementAction::Exists => return invalid(EXISTS_ALONE),
         _ if request.has("NextToken") => return invalid("NextToken does not match request"),

@@ -1,17 +1,17 @@
 //! BatchExecuteStatement and ExecuteTransaction. Each statement concerns one item. Either all read, or none does.
 
-use super::single_item::{SingleItemRequest, DUPLICATE};
+use super::single_item::{DUPLICATE, SingleItemRequest};
 use super::statement::StatementAction;
-use super::{add_units, check_length, invalid, pass_on, read, Result, EXISTS_ALONE};
+use super::{EXISTS_ALONE, Result, add_units, check_length, invalid, pass_on, read};
+use crate::CallerContext;
 use crate::api::transact;
 use crate::backend::Backend;
 use crate::capacity::CapacityDetail;
 use crate::error::{DynamoError, Exception};
 use crate::request::RequestParams;
-use crate::CallerContext;
 use futures::future::join_all;
 use rangekv_model_dynamo::command::ItemAction;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 /// Most statements of a batch.
 const BATCH_MAX: usize = 25;
@@ -105,7 +105,9 @@ pub async fn transaction<B: Backend>(
         let single = part(backend, caller, entry).await;
         singles.push(single.map_err(|error| at_statement(error, at, entries.len()))?);
         if reads(&singles[at]) != reads(&singles[0]) {
-            return invalid("ExecuteTransaction API does not support both read and write operations in the same request.");
+            return invalid(
+                "ExecuteTransaction API does not support both read and write operations in the same request.",
+            );
         }
     }
     let parts = singles.iter_mut().map(|single| {

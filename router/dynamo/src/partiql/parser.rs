@@ -4,18 +4,18 @@
 //!
 //! Invariant: brackets and operators are bounded, so no [`PartiqlExpr`] is too deep for the functions that recurse over it.
 
-use super::lexer::{malformed, tokens, Token};
+use super::lexer::{Token, malformed, tokens};
 use super::statement::{PartiqlExpr, SelectList, Statement, StatementAction};
-use super::{invalid, to_expressions, Result};
-use crate::error::{invalid_parameter, DynamoError};
+use super::{Result, invalid, to_expressions};
+use crate::error::{DynamoError, invalid_parameter};
 use crate::request::check_table_name;
+use PartiqlExpr::{And, Arithmetic, Between, Call, Compare, In, Not, Or};
 use rangekv_model_dynamo::expr::path::{DocumentPath, PathStep};
-use rangekv_model_dynamo::expr::{too_many_operators, OPERATORS_MAX};
+use rangekv_model_dynamo::expr::{OPERATORS_MAX, too_many_operators};
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::value::{DynamoValue, Item};
 use std::collections::BTreeSet;
 use std::ops::Range;
-use PartiqlExpr::{And, Arithmetic, Between, Call, Compare, In, Not, Or};
 
 /// How deep brackets may be nested. It suffices for the longest condition with brackets around each `AND`.
 const NESTING_MAX: usize = OPERATORS_MAX / 2 + 10;
@@ -62,7 +62,9 @@ pub fn parse(text: &str, parameters: Vec<DynamoValue>) -> Result<Statement> {
         return invalid(PARAMETERS);
     }
     if check_table_name(&statement.table).is_err() {
-        return invalid("Table name should be within the length [3, 255] and only contain 'a-z', 'A-Z', '0-9', '-', '_', '.'.");
+        return invalid(
+            "Table name should be within the length [3, 255] and only contain 'a-z', 'A-Z', '0-9', '-', '_', '.'.",
+        );
     }
     to_expressions::check(&statement.action)?;
     Ok(statement)
@@ -164,7 +166,9 @@ impl<'a> Parser<'a> {
         self.expect("INTO", "Expected INTO after INSERT")?;
         let table = self.target()?;
         if !self.accept("VALUE") {
-            return invalid("Unsupported operation: Inserting multiple items in a single statement is not supported, use \"INSERT INTO tableName VALUE item\" instead");
+            return invalid(
+                "Unsupported operation: Inserting multiple items in a single statement is not supported, use \"INSERT INTO tableName VALUE item\" instead",
+            );
         }
         let DynamoValue::M(item) = self.value()? else {
             return Err(malformed("Expected a tuple after VALUE"));
@@ -342,7 +346,9 @@ impl<'a> Parser<'a> {
             None => Vec::new(),
         };
         if list.is_empty() {
-            return invalid("IN operator must have a left hand argument of type Variable Reference and right hand argument of type Seq with at least one member");
+            return invalid(
+                "IN operator must have a left hand argument of type Variable Reference and right hand argument of type Seq with at least one member",
+            );
         }
         Ok(list)
     }
@@ -633,7 +639,11 @@ fn set(elements: Vec<DynamoValue>) -> Result<DynamoValue> {
             (DynamoValue::Ss(set), DynamoValue::S(s)) => set.insert(s),
             (DynamoValue::Ns(set), DynamoValue::N(n)) => set.insert(n),
             (DynamoValue::Bs(set), DynamoValue::B(b)) => set.insert(b),
-            _ => return invalid("Unsupported data type in Bag. DynamoDB only supports either numbers or strings in bags"),
+            _ => {
+                return invalid(
+                    "Unsupported data type in Bag. DynamoDB only supports either numbers or strings in bags",
+                );
+            }
         };
         if !is_new {
             return invalid_parameter("Input collection contains duplicates");

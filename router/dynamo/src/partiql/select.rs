@@ -9,17 +9,17 @@
 use super::spans::{self, SortKeySpan};
 use super::statement::{SelectList, Statement, StatementAction, WhereClause};
 use super::to_expressions::ExpressionWriter;
-use super::{add_capacity, invalid, pass_on, response_of, Result};
+use super::{Result, add_capacity, invalid, pass_on, response_of};
 use crate::api::{items, pages};
 use crate::backend::Backend;
 use crate::request::RequestParams;
 use crate::{indexes, json};
-use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use rangekv_model_dynamo::expr::condition::holds;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::KeySchema;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 
 /// Most requests for one page. It is more than a statement has spans.
@@ -114,7 +114,9 @@ async fn schema<B: Backend>(
     }
     let index = indexes::model(&found)?;
     let ([partition], [] | [_]) = (&index.partition[..], &index.sort[..]) else {
-        return invalid(format!("PartiQL does not support indexes with multi-attribute keys. Read {name} with Query or Scan"));
+        return invalid(format!(
+            "PartiQL does not support indexes with multi-attribute keys. Read {name} with Query or Scan"
+        ));
     };
     // A clause that the gateway evaluates would not be checked by the Query.
     if spans::is_keyed(&statement.clauses, &partition.name) {
@@ -137,8 +139,16 @@ impl<'a> SelectPlan<'a> {
         let descending = match &mut spans {
             _ if order.is_empty() => false,
             Some(spans) => sort(spans, order, &schema)?,
-            None if statement.clauses.is_empty() => return invalid("Must have WHERE clause in the statement when using ORDER BY clause."),
-            None => return invalid("Must have at least one non-optional hash key condition in WHERE clause when using ORDER BY clause."),
+            None if statement.clauses.is_empty() => {
+                return invalid(
+                    "Must have WHERE clause in the statement when using ORDER BY clause.",
+                );
+            }
+            None => {
+                return invalid(
+                    "Must have at least one non-optional hash key condition in WHERE clause when using ORDER BY clause.",
+                );
+            }
         };
         let is_key = |name: &&str| schema.find(name).is_some();
         let at_gateway = |it: &&WhereClause| spans.is_some() && it.attributes().iter().any(is_key);
@@ -219,11 +229,20 @@ fn sort(spans: &mut [SortKeySpan], order: &[(String, bool)], schema: &KeySchema)
     if descending {
         spans.reverse();
     }
-    match order.first().filter(|(name, _)| *name == schema.partition.name) {
+    match order
+        .first()
+        .filter(|(name, _)| *name == schema.partition.name)
+    {
         Some((_, false)) => spans.sort_by(|a, b| a.partition.cmp(&b.partition)),
         Some((_, true)) => spans.sort_by(|a, b| b.partition.cmp(&a.partition)),
-        None if spans.iter().all(|span| span.partition == spans[0].partition) => {}
-        None => return invalid("Must have hash key in ORDER BY clause when more than one hash key condition specified in WHERE clause."),
+        None if spans
+            .iter()
+            .all(|span| span.partition == spans[0].partition) => {}
+        None => {
+            return invalid(
+                "Must have hash key in ORDER BY clause when more than one hash key condition specified in WHERE clause.",
+            );
+        }
     }
     Ok(descending)
 }

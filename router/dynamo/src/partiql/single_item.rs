@@ -11,7 +11,7 @@
 
 use super::statement::{SelectList, Statement, StatementAction, WhereClause};
 use super::to_expressions::ExpressionWriter;
-use super::{invalid, pass_on, response_of, Result};
+use super::{Result, invalid, pass_on, response_of};
 use crate::api::items;
 use crate::backend::Backend;
 use crate::error::{DynamoError, Exception};
@@ -20,7 +20,7 @@ use crate::request::RequestParams;
 use rangekv_model_dynamo::command::ItemAction;
 use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema};
 use rangekv_model_dynamo::value::{DynamoValue, Item};
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 /// Why an `INSERT` has failed its condition.
 pub const DUPLICATE: &str = "Duplicate primary key exists in table";
@@ -133,13 +133,17 @@ fn key_and_rest<'a>(
     schema: &KeySchema,
     operation: &str,
 ) -> Result<(Item, Vec<&'a WhereClause>)> {
-    let refusal = |attribute: &str| {
-        match statement.action {
-        StatementAction::Select { .. } => invalid(format!("Select statements within {operation} must specify the primary key in the where clause.")),
-        StatementAction::Exists => invalid("EXISTS() must contain a single item read with additional condition"),
-        StatementAction::Insert(_) => invalid(format!("Key attribute should be present in the item: Key {attribute}")),
+    let refusal = |attribute: &str| match statement.action {
+        StatementAction::Select { .. } => invalid(format!(
+            "Select statements within {operation} must specify the primary key in the where clause."
+        )),
+        StatementAction::Exists => {
+            invalid("EXISTS() must contain a single item read with additional condition")
+        }
+        StatementAction::Insert(_) => invalid(format!(
+            "Key attribute should be present in the item: Key {attribute}"
+        )),
         _ => invalid("Where clause does not contain a mandatory equality on all key attributes"),
-    }
     };
     let mut rest: Vec<&WhereClause> = statement.clauses.iter().collect();
     let mut key = Item::new();
@@ -157,10 +161,17 @@ fn key_and_rest<'a>(
         key.insert(name.clone(), value.clone());
     }
     match statement.action {
-        StatementAction::Select { .. } if statement.index.is_some() || !rest.is_empty() => refusal(""),
+        StatementAction::Select { .. } if statement.index.is_some() || !rest.is_empty() => {
+            refusal("")
+        }
         StatementAction::Exists if rest.is_empty() => refusal(""),
-        _ => match key.keys().find(|name| rest.iter().any(|clause| clause.equality(name).is_some())) {
-            Some(name) => invalid(format!("Multiple conditions on same key {name}. Only single item Update/Insert/Delete are supported")),
+        _ => match key
+            .keys()
+            .find(|name| rest.iter().any(|clause| clause.equality(name).is_some()))
+        {
+            Some(name) => invalid(format!(
+                "Multiple conditions on same key {name}. Only single item Update/Insert/Delete are supported"
+            )),
             None => Ok((key, rest)),
         },
     }

@@ -4,16 +4,16 @@
 //! as well, so the `WHERE` is still evaluated for each.
 
 use super::single_item::check_type;
-use super::statement::{is_attribute, WhereClause};
+use super::statement::{WhereClause, is_attribute};
 use super::to_expressions::ExpressionWriter;
-use super::{invalid, Result};
+use super::{Result, invalid};
 use crate::error::invalid_parameter;
+use BeforeOrAfter::{After, Before};
+use SortKeyBound::{At, First, Last};
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::schema::KeySchema;
 use rangekv_model_dynamo::value::{DynamoValue, Item};
 use std::cmp::Ordering;
-use BeforeOrAfter::{After, Before};
-use SortKeyBound::{At, First, Last};
 
 /// Most spans of a statement, as in DynamoDB.
 const SPANS_MAX: usize = 50;

@@ -1,6 +1,6 @@
 //! A parsed statement. Its parameters have taken the places of the question marks.
 
-use super::{invalid, Result};
+use super::{Result, invalid};
 use crate::json::{self, value_json};
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::expr::path::{DocumentPath, PathStep};

@@ -4,13 +4,13 @@
 //! the structure of an expression.
 
 use super::statement::{PartiqlExpr, StatementAction, WhereClause};
-use super::{invalid, Result};
+use super::{Result, invalid};
 use crate::error::DynamoError;
 use crate::json::item_json;
 use rangekv_model_dynamo::expr::path::{DocumentPath, PathStep};
 use rangekv_model_dynamo::expr::{self, ExpressionKind, Placeholders};
 use rangekv_model_dynamo::value::DynamoValue;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
 /// The functions that PartiQL shares with expressions.
@@ -172,15 +172,21 @@ impl ExpressionWriter {
         match term {
             PartiqlExpr::Path(path) => Ok(self.path(path)),
             PartiqlExpr::Value(value) => Ok(self.value(value)),
-            PartiqlExpr::Call(name, _) if !FUNCTIONS.contains(&name.as_str()) => invalid(format!("Unrecognized function: {name}")),
+            PartiqlExpr::Call(name, _) if !FUNCTIONS.contains(&name.as_str()) => {
+                invalid(format!("Unrecognized function: {name}"))
+            }
             PartiqlExpr::Call(name, arguments) if arguments.is_empty() => invalid(format!(
                 "Incorrect number of operands for operator or function; operator or function: {name}, number of operands: 0"
             )),
-            PartiqlExpr::Call(name, arguments) => Ok(format!("{name}({})", self.join(arguments, ",", inner)?)),
+            PartiqlExpr::Call(name, arguments) => {
+                Ok(format!("{name}({})", self.join(arguments, ",", inner)?))
+            }
             PartiqlExpr::Arithmetic(symbol @ ("+" | "-"), both) if place == "Update" => {
                 Ok(format!("({})", self.join(&both[..], symbol, inner)?))
             }
-            PartiqlExpr::Arithmetic(symbol, _) | PartiqlExpr::Compare(symbol, _) => unsupported(place, symbol),
+            PartiqlExpr::Arithmetic(symbol, _) | PartiqlExpr::Compare(symbol, _) => {
+                unsupported(place, symbol)
+            }
             PartiqlExpr::Between(_) => unsupported(place, "BETWEEN"),
             PartiqlExpr::In(..) => unsupported(place, "IN"),
             PartiqlExpr::Not(_) => unsupported(place, "NOT"),

@@ -3,21 +3,21 @@
 //! A sequence number is the number of a generation, followed by a position in 34 digits. An iterator says all that
 //! GetRecords needs, so any node can go on with it.
 
-use super::{arn, enabled, is_over, label, seal, Result};
-use crate::backend::{ask_next, not_understood, Backend};
-use crate::error::{invalid, DynamoError, Exception};
+use super::{Result, arn, enabled, is_over, label, seal};
+use crate::backend::{Backend, ask_next, not_understood};
+use crate::error::{DynamoError, Exception, invalid};
 use crate::json::item_json;
-use crate::request::{check_table_name, constraint, missing, table_of_arn, RequestParams};
-use crate::{table, CallerContext};
+use crate::request::{RequestParams, check_table_name, constraint, missing, table_of_arn};
+use crate::{CallerContext, table};
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
 use rangekv_model_dynamo::stream::{
-    position_at, position_of, ItemChangeRecord, ItemEventKind, StreamShard, CLOSED_MS,
+    CLOSED_MS, ItemChangeRecord, ItemEventKind, StreamShard, position_at, position_of,
 };
 use rangekv_model_dynamo::value::item_size;
 use rangekv_proto::internal::{Generation, StreamRecord, TableRecord};
 use rangekv_router::client::each_range;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::ops::Range;
 use std::sync::Arc;
 

@@ -8,8 +8,8 @@
 
 pub mod api;
 
-use super::backend::{not_understood, Backend, RangeSelector};
-use super::error::{invalid, invalid_parameter, Result};
+use super::backend::{Backend, RangeSelector, not_understood};
+use super::error::{Result, invalid, invalid_parameter};
 use super::request::RequestParams;
 use super::{table, table_maintenance};
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
@@ -17,7 +17,7 @@ use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::stream::{self, StreamSettings, StreamShard};
 use rangekv_proto::internal::{Generation, StreamRecord, TableRecord};
 use rangekv_router::client::ClusterClient;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -47,10 +47,16 @@ pub(super) fn specify(
     let is_wanted = wanted.flag("StreamEnabled")?;
     if is_wanted != wanted.has("StreamViewType") {
         let why = match (is_new, is_wanted) {
-            (true, true) => "Table is being created with a stream enabled, UpdateViewType is required",
-            (true, false) => "Table is being created with a stream disabled, UpdateViewType should not be specified",
+            (true, true) => {
+                "Table is being created with a stream enabled, UpdateViewType is required"
+            }
+            (true, false) => {
+                "Table is being created with a stream disabled, UpdateViewType should not be specified"
+            }
             (false, true) => "If stream is being enabled then UpdateViewType is required",
-            (false, false) => "If stream is being disabled, then UpdateViewType must not be specified",
+            (false, false) => {
+                "If stream is being disabled, then UpdateViewType must not be specified"
+            }
         };
         return invalid_parameter(why);
     }

@@ -23,16 +23,16 @@
 //! Invariant: a command that answers an error has written nothing. So everything that may fail is asked before the last
 //! round. An [eager](CommandExecution::eager) move gives up its transaction instead.
 
-use super::schedule::KeyUseTiming;
 use super::TxnEvalInputs;
+use super::schedule::KeyUseTiming;
 use crate::reply as parse;
 use crate::session::jobs::gather::{self, ReplyMerge, ScatterGatherJob};
 use crate::session::jobs::keyspace_scan::{KeyspaceScan, PageOutcome};
 use bytes::Bytes;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::internal::serialized_value::{self, DestinationEffect};
 use rangekv_model_redis::internal::InternalCommand;
+use rangekv_model_redis::internal::serialized_value::{self, DestinationEffect};
 use rangekv_model_redis::internal::{raw_reads, sub_request, upload};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply;

@@ -11,8 +11,8 @@
 //! and layout.
 
 use super::{
-    are_unchanged, AttemptMode, ClientSubmission, CrossRangeCommands, ScriptPlacement,
-    SubmissionMode, TxnCommand, TxnEvalInputs,
+    AttemptMode, ClientSubmission, CrossRangeCommands, ScriptPlacement, SubmissionMode, TxnCommand,
+    TxnEvalInputs, are_unchanged,
 };
 use crate::reply as parse;
 use crate::session::jobs::gather;

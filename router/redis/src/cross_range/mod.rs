@@ -21,14 +21,15 @@ pub use positions::{KeyVersionKind, KeyVersionsRead};
 pub use wait::CrossRangeWait;
 
 use crate::reply as parse;
+use crate::session::RedisFrontend;
 use crate::session::commands::scripting::ScriptNodeQuery;
 use crate::session::pipeline::{CommandContext, PendingCommand};
-use crate::session::RedisFrontend;
+use ExecutionStep::{GiveUp, Inquire, Killed, Last, More, Offload};
 use bytes::Bytes;
 use execution::{CommandExecution, ExecutionStep};
 use rangekv_model::eval::SEED_STEP;
 use rangekv_model_redis::command_codec::{
-    encode_command, with_author, DecodedCommand, RespVersion,
+    DecodedCommand, RespVersion, encode_command, with_author,
 };
 use rangekv_model_redis::exec;
 use rangekv_model_redis::layout::keys::Database;
@@ -41,12 +42,11 @@ use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{
-    ForwardedTxn, SubRequest, TxnNextStep, TxnProperties, TxnWork, Vote, OPTIMISTIC_READS_MAX,
+    ForwardedTxn, OPTIMISTIC_READS_MAX, SubRequest, TxnNextStep, TxnProperties, TxnWork, Vote,
 };
 use schedule::RoundSchedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use ExecutionStep::{GiveUp, Inquire, Killed, Last, More, Offload};
 
 /// One Redis command, or those of an `EXEC` or a pipeline, as the work of a transaction across ranges.
 pub struct CrossRangeCommands {

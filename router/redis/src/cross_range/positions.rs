@@ -4,7 +4,7 @@ use super::execution::{first_error, unreadable};
 use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::Bytes;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::exec;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;

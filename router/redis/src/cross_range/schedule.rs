@@ -2,8 +2,8 @@
 //!
 //! Invariant: each key sees its sub-requests in the order of their commands. Only a check of its type may overtake an [addition](KeyUseTiming::Adds).
 
-use super::execution::ExecutionStep;
 use super::TxnCommand;
+use super::execution::ExecutionStep;
 use bytes::Bytes;
 use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_router::cache::Routes;

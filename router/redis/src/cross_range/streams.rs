@@ -1,6 +1,6 @@
 //! `XREAD` and `XREADGROUP` over streams in several ranges. See [`execution`](super::execution).
 
-use super::execution::{first_error, unreadable, CommandExecution, ExecutionStep};
+use super::execution::{CommandExecution, ExecutionStep, first_error, unreadable};
 use crate::reply as parse;
 use bytes::Bytes;
 use rangekv_model_redis::command_codec::encode_command;

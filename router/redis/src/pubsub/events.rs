@@ -17,12 +17,12 @@ use super::{PubSubHub, PubSubResponse};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use rangekv_model::eval::LOCK_KEYS;
-use rangekv_model_redis::events::{EventClasses, CALLS};
+use rangekv_model_redis::events::{CALLS, EventClasses};
 use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};
 use rangekv_router::stores::StoreSender;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// Written keys, for client-side caches.
 pub const CACHES: u32 = 1;

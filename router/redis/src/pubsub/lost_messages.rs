@@ -12,8 +12,8 @@ use rangekv_model_redis::glob;
 use rangekv_proto::{PeerCall, ReplySink, RequestError, Response, StoreId};
 use rangekv_router::stores::StoreSender;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The most channels that are kept for a store, and the most bytes of a name.
 const CHANNELS_MAX: usize = 1_024;

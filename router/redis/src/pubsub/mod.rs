@@ -42,8 +42,8 @@ use rangekv_model_redis::script::{self, ScriptSource};
 use rangekv_proto::{RequestError, Response};
 use registry::SubscriptionRegistry;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tracked_keys::TrackedKeys;
 
 /// Clients send their passwords to the address in this channel's messages. So no client's message is delivered there.
@@ -214,10 +214,10 @@ impl PubSubHub {
                 payload,
             } => return PubSubResponse::Count(self.deliver_from_client(*shard, channel, payload)),
             PubSubRequest::Receivers { shard, channel } => {
-                return PubSubResponse::Count(self.receivers(*shard, channel))
+                return PubSubResponse::Count(self.receivers(*shard, channel));
             }
             PubSubRequest::Channels { shard, pattern } => {
-                return self.names(channel_space(*shard), pattern.as_deref())
+                return self.names(channel_space(*shard), pattern.as_deref());
             }
             PubSubRequest::Patterns => return self.names(ChannelKind::Pattern, None),
             PubSubRequest::Subscribers { shard, channels } => {
@@ -230,7 +230,7 @@ impl PubSubHub {
             }
             PubSubRequest::KillScripts => return PubSubResponse::Count(script::kill() as u64),
             PubSubRequest::Kill { asker, filter } => {
-                return PubSubResponse::Count(self.clients.kill(filter, *asker))
+                return PubSubResponse::Count(self.clients.kill(filter, *asker));
             }
             PubSubRequest::Unblock { client, with_error } => {
                 let client = self.clients.get(*client);
@@ -239,7 +239,7 @@ impl PubSubHub {
                 );
             }
             PubSubRequest::Greet(greeting) => {
-                return PubSubResponse::Count(self.peer_subscriptions.greeted(greeting).into())
+                return PubSubResponse::Count(self.peer_subscriptions.greeted(greeting).into());
             }
             PubSubRequest::Redirect { client, changes } => match self.clients.get(*client) {
                 Some(client) => client.leave_redirected(changes.clone()),
@@ -251,7 +251,7 @@ impl PubSubHub {
                 Err(_) => return PubSubResponse::Count(0),
             },
             PubSubRequest::AclLog(count) => {
-                return PubSubResponse::Names(self.refusals.latest(*count as usize))
+                return PubSubResponse::Names(self.refusals.latest(*count as usize));
             }
             PubSubRequest::ResetAclLog => self.refusals.clear(),
             PubSubRequest::FlushScripts => self.scripts.clear(),

@@ -12,8 +12,8 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use rangekv_model_redis::command_codec::RespVersion;
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The limits on the undelivered messages of one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,8 +18,8 @@ use rangekv_proto::varint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Memory of a remembered key besides its own bytes.
 const KEY_BYTES: usize = 200;

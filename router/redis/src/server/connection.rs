@@ -5,23 +5,23 @@
 
 use super::backlog::StallTimer;
 use super::inbox::ConnectionMailbox;
-use super::unauthenticated::{PreAuthAccount, OWN_BYTES};
+use super::unauthenticated::{OWN_BYTES, PreAuthAccount};
 use crate::resp::Parser;
 use crate::session::{ClientHandle, ConnectionControl, RedisFrontend, Session};
 use bytes::{Buf, Bytes, BytesMut};
 use rangekv_model::memory::is_safe;
 use rangekv_net::acceptor::PeerInfo;
-use rangekv_net::poll::ports::PollAction;
 use rangekv_net::poll::Readiness;
+use rangekv_net::poll::ports::PollAction;
 use rangekv_net::socket::Socket;
-use rangekv_proto::reservation::{copies, overhead};
 use rangekv_proto::ReplySink;
+use rangekv_proto::reservation::{copies, overhead};
 use rangekv_router::stores::StoreSender;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsRawFd;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// The kernel gives up a client after 11 s without an answer. Until then, the blocking pop of a machine that has lost its power can take

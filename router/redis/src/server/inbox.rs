@@ -9,8 +9,8 @@ use crate::poll::Waker;
 use crate::session::ConnectionControl;
 use crate::sync::{AtomicBool, Mutex};
 use rangekv_proto::{ReplySink, RequestError, Response};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A message to a thread.
 pub(super) enum ThreadMessage {

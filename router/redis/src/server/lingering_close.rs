@@ -22,7 +22,7 @@ impl RedisClientConnection {
             None => {
                 match self.stream.shutdown(Shutdown::Write) {
                     Err(error) if error.kind() == ErrorKind::NotConnected => {
-                        return Ok(PollAction::Close)
+                        return Ok(PollAction::Close);
                     }
                     result => result?,
                 }

@@ -1,9 +1,9 @@
 //! A thread of the frontend: waits for sockets, mail and timers, and gives connections their turns.
 
+use super::ThreadResources;
 use super::connection::RedisClientConnection;
 use super::inbox::{Inbox, ThreadMessage};
-use super::ThreadResources;
-use rangekv_model::memory::{guarded, is_safe, MemoryCheck};
+use rangekv_model::memory::{MemoryCheck, guarded, is_safe};
 use rangekv_net::poll::ports::{PollAction, PolledSockets};
 use rangekv_proto::reservation::copies;
 use rangekv_router::dispatch::IdHasher;
@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::hash::BuildHasherDefault;
 use std::io;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;

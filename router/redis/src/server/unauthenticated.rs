@@ -5,8 +5,8 @@
 //! full, the oldest of them makes room for a new connection. So they can't keep out a client that knows a password.
 
 use crate::session::RedisFrontend;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Enough for the greeting of any client library. One read takes no more.
 pub(super) const OWN_BYTES: usize = 1 << 10;

@@ -1,7 +1,7 @@
 //! How a connection ends.
 
-use super::pipeline::CommandContext;
 use super::Session;
+use super::pipeline::CommandContext;
 use rangekv_model_redis::reply;
 use rangekv_router::stores::StoreSender;
 use std::sync::{Arc, Weak};

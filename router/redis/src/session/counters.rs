@@ -5,8 +5,8 @@
 //! connection's buffer. The clock is read once per turn, and again at the end of a turn that has answered commands of
 //! its own. Such commands run one after the other, so `INFO commandstats` divides the turn's time evenly among them.
 
-use super::pipeline::CommandContext;
 use super::Session;
+use super::pipeline::CommandContext;
 use crate::metrics::{FrontendMetrics, RESP_ERRORS};
 use crate::tenant_load::TenantLoads;
 use bytes::Bytes;

@@ -30,9 +30,9 @@ use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::retry::RetryPolicy;
 use rangekv_router::trace::Tracer;
 use rangekv_router::txn::SharedTxnState;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::mpsc::Receiver;
-use std::sync::Arc;
 
 /// Limits and timeouts of a Redis frontend.
 #[derive(Clone, Copy, Debug)]

@@ -9,9 +9,9 @@
 //! - No connection learns the name of a key to which its user has no right.
 //! - If another node may have missed a change, its target is told that all keys have changed.
 
-use super::commands::clients::{owners, ClientHandle};
+use super::commands::clients::{ClientHandle, owners};
 use super::pipeline::{CommandStage, PipelineEntry};
-use super::{token, Session};
+use super::{Session, token};
 use crate::pubsub::invalidation_queue::{InvalidatedKeys, InvalidationQueue};
 use crate::pubsub::wire::{bulk, header};
 use crate::pubsub::{PubSubRequest, PubSubResponse};

@@ -5,7 +5,7 @@ use super::jobs::blocking::BlockedWait;
 use super::jobs::download::StringDownload;
 use super::jobs::{CommandJob, JobContext, JobInput, JobStep};
 use super::pipeline::{CommandStage, PendingCommand};
-use super::{invalidations, router_error, token, ClientHandle, Session};
+use super::{ClientHandle, Session, invalidations, router_error, token};
 use bytes::Bytes;
 use rangekv_model_redis::blocking::may_block;
 use rangekv_model_redis::range_answer::RangeAnswer;

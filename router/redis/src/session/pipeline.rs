@@ -20,12 +20,12 @@
 //!   starts anew when that job is answered or the pause ends.
 
 use super::commands::functions::PendingLibraryRead;
+use super::jobs::CommandJob;
 use super::jobs::blocking::BlockingState;
 use super::jobs::cross_range::runs_scripts;
 use super::jobs::download::StreamedReply;
 use super::jobs::one_range::SingleRangeJob;
 use super::jobs::wait_queue::WaitTicket;
-use super::jobs::CommandJob;
 use super::replies::router_error;
 use super::reply_estimate::ExpectedReplySizes;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Moves replies into the connection's buffer, in the order of their commands.
 
-use super::pipeline::{CommandContext, CommandStage};
 use super::Session;
+use super::pipeline::{CommandContext, CommandStage};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::reply;
 use rangekv_router::retry::RouterError;

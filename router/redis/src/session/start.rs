@@ -12,6 +12,7 @@ use super::jobs::one_range::{self, SingleRangeJob};
 use super::jobs::{blocking_read, gather};
 use super::pipeline::{CommandStage, PendingCommand, PipelineEntry, StartCondition};
 use super::{LastWrite, Session};
+use CommandStage::{Answered, Done, OneRange, Running, Waiting};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::table::action::RouterAction;
@@ -21,7 +22,6 @@ use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{CallOutcome, Dispatcher, RangeCall};
 use rangekv_router::stores::StoreSender;
 use std::sync::Arc;
-use CommandStage::{Answered, Done, OneRange, Running, Waiting};
 
 impl Session {
     /// Starts the [next](super::pipeline::Pipeline::is_next) command, unless its job has to wait for earlier ones.

@@ -3,8 +3,8 @@
 
 use super::Session;
 use crate::users::limit::SharedLimiter;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// A connection whose client has closed it waits so long for a turn. Otherwise clients that time out and retry would use up `maxclients`.
 const CLOSED_WAIT_MS: u64 = 1_000;

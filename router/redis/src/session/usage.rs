@@ -9,7 +9,7 @@ use super::ClientHandle;
 use crate::users::Users;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_router::last_minute::{LastMinuteSums, Summable, PERIOD_MS};
+use rangekv_router::last_minute::{LastMinuteSums, PERIOD_MS, Summable};
 use std::collections::BTreeMap;
 
 /// Longer names of clients and users are cut off after so many bytes.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::command_codec::{decode_command, encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, decode_command, encode_command};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::number::parse_int;
 use rangekv_model_redis::reply::ReplyWriter;

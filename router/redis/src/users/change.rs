@@ -1,7 +1,7 @@
 //! `ACL SETUSER`, `ACL DELUSER` and `CONFIG SET requirepass`, as changes of the records of users.
 
-use super::{record_name, stored, MetadataByName, PasswordHash, Users, DEFAULT, NODE_PASSWORD};
-use crate::settings::{SettingValues, NEW_CHANNELS};
+use super::{DEFAULT, MetadataByName, NODE_PASSWORD, PasswordHash, Users, record_name, stored};
+use crate::settings::{NEW_CHANNELS, SettingValues};
 use bytes::Bytes;
 use rangekv_model_redis::acl::has_blank;
 use rangekv_model_redis::reply;

@@ -1,8 +1,8 @@
 //! The directives `user` and `requirepass` of a redis.conf, as records of users.
 
 use super::change::join_selectors;
-use super::{record_name, stored, MetadataByName, User, DEFAULT};
-use crate::settings::{SettingValues, NEW_CHANNELS};
+use super::{DEFAULT, MetadataByName, User, record_name, stored};
+use crate::settings::{NEW_CHANNELS, SettingValues};
 use bytes::Bytes;
 use rangekv_model_redis::acl::has_blank;
 

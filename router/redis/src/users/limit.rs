@@ -6,7 +6,7 @@
 //!
 //! Invariant: connections wait in the order of their arrival. Only the first has a timer, and it wakes the second when it leaves.
 
-use super::{record_name, MetadataByName, User, DEFAULT};
+use super::{DEFAULT, MetadataByName, User, record_name};
 use crate::session::ClientHandle;
 use parking_lot::Mutex;
 use rangekv_proto::settings::MEMORY_MAX;

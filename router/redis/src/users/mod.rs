@@ -23,8 +23,8 @@ pub(crate) use user::User;
 use bytes::Bytes;
 use limit::{RateLimiter, SharedLimiter};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 /// The cluster metadata by name. Those of Redis's users begin with `redis/`.
 pub type MetadataByName = BTreeMap<String, Bytes>;

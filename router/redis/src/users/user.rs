@@ -3,10 +3,10 @@
 use super::RateLimit;
 use bytes::Bytes;
 use rangekv_model_redis::acl::AclRights;
-use rangekv_model_redis::command_codec::{decode_command, encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, decode_command, encode_command};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::hex::hex;
-use ring::digest::{digest, SHA256};
+use ring::digest::{SHA256, digest};
 use std::fmt;
 use subtle::ConstantTimeEq;
 

@@ -1,7 +1,7 @@
 //! The leaders' part in transactions across ranges, as `docs/design/transactions.md` has it, without a log: what is
 //! evaluated is durable. It panics where a gateway breaks a rule.
 
-use super::{apply, Inner};
+use super::{Inner, apply};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Evaluator, Txn, View, Visitor};

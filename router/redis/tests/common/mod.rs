@@ -7,19 +7,19 @@ pub mod node;
 
 use bytes::Bytes;
 use leader::{Done, Locks, Memory, Outcomes, Touching};
-pub use node::TestNode;
 use node::NODE_REPLIES;
+pub use node::TestNode;
 use parking_lot::Mutex;
-use rangekv_model::eval::{EvalContext, Evaluator, Txn, WatchTracker, SEED_STEP};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model::eval::{EvalContext, Evaluator, SEED_STEP, Txn, WatchTracker};
+use rangekv_model_redis::RedisModel;
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::reply::ReplyWriter;
-use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::stores::StoreSender;
-use rangekv_router::txn::{is_for_lock_resolver, SharedTxnState};
+use rangekv_router::txn::{SharedTxnState, is_for_lock_resolver};
 use rangekv_router_redis::session::{
     Config, ConnectionControl, LocalNodeTask, LookupTotals, NodeServices, RedisFrontend, Session,
 };

@@ -1,7 +1,7 @@
 //! The rest of a node, as far as sessions ask it.
 
 use super::*;
-use rangekv_router_redis::settings::{events, SettingValues};
+use rangekv_router_redis::settings::{SettingValues, events};
 use rangekv_router_redis::users::{MetadataByName, Users};
 
 pub struct TestNode;

@@ -4,9 +4,9 @@ use super::common::{Fake, Faults, World};
 use super::{ask, rest, world};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::exec;
-use rangekv_model_redis::layout::keys::{record_key, Database};
+use rangekv_model_redis::layout::keys::{Database, record_key};
 use rangekv_model_redis::table::spec;
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId};
 use rangekv_router::stores::StoreSender;
@@ -14,10 +14,10 @@ use rangekv_router::txn::batch::TxnBatch;
 use rangekv_router::txn::run::{TxnIo, TxnResult};
 use rangekv_router::txn::sequencer::Sequencer;
 use rangekv_router::txn::work::TxnWork;
-use rangekv_router::txn::{is_for_lock_resolver, TxnCoordinator};
-use rangekv_router_redis::cross_range::{member, CrossRangeCommands, TxnEvalInputs};
-use std::sync::atomic::Ordering::Relaxed;
+use rangekv_router::txn::{TxnCoordinator, is_for_lock_resolver};
+use rangekv_router_redis::cross_range::{CrossRangeCommands, TxnEvalInputs, member};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Adds a job as BullMQ does: a counter names its key.
 const ADD: &str = "local id = redis.call('incr', KEYS[1]) redis.call('hset', 'job:' .. id, 'data', ARGV[1]) \
@@ -319,13 +319,26 @@ fn scripts_that_conflict_take_one_log_entry_together() {
 fn a_poisonous_member_changes_no_other_reply() {
     let count = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
     for (poison, expected) in [
-        ("redis.call('incr', KEYS[1]) error({err = 'BAD luck'})", "-BAD luck"),
-        ("redis.call('incr', KEYS[1]) return redis.call('dbsize') > 0", ":1"),
-        ("redis.call('incr', KEYS[1]) for i = 1, 5000 do redis.call('get', 'c') end return 1", ":1"),
-        ("redis.call('incr', KEYS[1]) local n = 1 for i = 1, 99 do n = redis.call('incrby', 'c', n % 7 + 1) end return 1", ":1"),
+        (
+            "redis.call('incr', KEYS[1]) error({err = 'BAD luck'})",
+            "-BAD luck",
+        ),
+        (
+            "redis.call('incr', KEYS[1]) return redis.call('dbsize') > 0",
+            ":1",
+        ),
+        (
+            "redis.call('incr', KEYS[1]) for i = 1, 5000 do redis.call('get', 'c') end return 1",
+            ":1",
+        ),
+        (
+            "redis.call('incr', KEYS[1]) local n = 1 for i = 1, 99 do n = redis.call('incrby', 'c', n % 7 + 1) end return 1",
+            ":1",
+        ),
     ] {
         let mut world = world(7, Faults::default());
-        let works = [count, poison, count].map(|text| script(&world, &["EVAL", text, "2", "a", "b"]));
+        let works =
+            [count, poison, count].map(|text| script(&world, &["EVAL", text, "2", "a", "b"]));
         let replies = run_at_sequencer(&mut world, works.into());
         assert!(replies[1].starts_with(expected), "{poison}: {replies:?}");
         assert_eq!([&replies[0], &replies[2]], [":1", ":2"], "{poison}");

@@ -1,15 +1,15 @@
 //! A command across ranges emits `keymiss` for the same keys as in one range.
 
-use super::{world, Faults};
+use super::{Faults, world};
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::RedisModel;
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::events::EventClasses;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec;
-use rangekv_model_redis::RedisModel;
-use rangekv_router_redis::cross_range::execution::{CommandExecution, ExecutionStep};
 use rangekv_router_redis::cross_range::TxnEvalInputs;
+use rangekv_router_redis::cross_range::execution::{CommandExecution, ExecutionStep};
 use std::collections::BTreeMap;
 
 /// Records, and the notes of the evaluations over them.

@@ -1,13 +1,13 @@
 //! How many round trips long transactions and read-only scripts take.
 
 use super::common::apply;
-use super::{rest, world, Faults, World};
+use super::{Faults, World, rest, world};
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, WatchTracker};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec;
-use rangekv_model_redis::{exec, RedisModel};
+use rangekv_model_redis::{RedisModel, exec};
 use rangekv_router::txn::batch::TxnBatch;
 use rangekv_router::txn::work::{SubRequest, TxnNextStep, TxnWork};
 use rangekv_router_redis::cross_range::{CrossRangeCommands, TxnEvalInputs};

@@ -2,7 +2,7 @@
 
 use super::compare::{same_reply, show};
 use super::grammar::{self, Rng};
-use super::{rest, streams, world, Faults, World};
+use super::{Faults, World, rest, streams, world};
 use bytes::Bytes;
 
 const STEPS: usize = 60;

@@ -4,10 +4,10 @@
 //! With Redis 8.8 replies must be the same byte for byte. Other versions word errors and list rules differently, so only
 //! what `ACL SETUSER` and `ACL DRYRUN` allow is compared with them.
 
-use super::common::{session, Faults, World};
+use super::common::{Faults, World, session};
 use super::compare::show;
 use super::grammar::Rng;
-use super::reply::{parse, Tree};
+use super::reply::{Tree, parse};
 use super::server::{self, Server};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::slot_start;

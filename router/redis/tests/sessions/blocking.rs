@@ -1,6 +1,6 @@
 //! Commands that wait for elements.
 
-use super::common::{session, Faults, World};
+use super::common::{Faults, World, session};
 use super::text;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::slot_start;

@@ -1,6 +1,6 @@
 //! Users that are confined to databases. tests/production/confined.py has the cases that need real nodes.
 
-use super::common::{session, Faults, World};
+use super::common::{Faults, World, session};
 use super::text;
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::acl::AclRights;

@@ -2,7 +2,7 @@
 //! sent one by one.
 
 use super::common::{Faults, World};
-use super::{text, APPEND};
+use super::{APPEND, text};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::{slot, slot_start};
 use rangekv_router_redis::resp::RequestLimits;

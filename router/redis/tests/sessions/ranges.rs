@@ -1,7 +1,7 @@
 //! Commands whose keys lie in several ranges.
 
 use super::common::{Faults, World};
-use super::{text, APPEND};
+use super::{APPEND, text};
 
 #[test]
 fn commands_over_ranges_that_have_merged_meanwhile_count_each_key_once() {
@@ -129,9 +129,11 @@ fn keys_that_follow_their_number_route_a_command() {
         assert_eq!(both, ":1\r\n", "{key}");
     }
     assert_eq!(world.ask("ZUNIONSTORE {a}u 1 {b}z"), ":1\r\n");
-    assert!(world
-        .ask("ZUNION x {a}z")
-        .starts_with("-ERR value is not an integer"));
+    assert!(
+        world
+            .ask("ZUNION x {a}z")
+            .starts_with("-ERR value is not an integer")
+    );
     assert!(world.ask("LMPOP 0 {a}z LEFT").starts_with("-ERR numkeys"));
 }
 

@@ -6,8 +6,8 @@ use rangekv_proto::{ReplySink, Response};
 use rangekv_router_redis::resp::{Parser, RequestLimits};
 use rangekv_router_redis::session::{ConnectionControl, Session};
 use rangekv_router_redis::users::{MetadataByName, RateLimit, Users};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 struct Woken(AtomicBool);
 

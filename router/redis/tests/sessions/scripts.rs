@@ -1,6 +1,6 @@
 //! Scripts, in one range and over several.
 
-use super::common::{session, Faults, World};
+use super::common::{Faults, World, session};
 use super::text;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::slot_start;

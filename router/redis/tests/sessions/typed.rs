@@ -131,7 +131,9 @@ fn settings_slow_commands_and_slots() {
         ),
         (
             "CONFIG SET hash-max-ziplist-entries 512 set-max-intset-entries 1000",
-            format!("{failed} 'set-max-intset-entries') - it only decides what OBJECT ENCODING answers\r\n"),
+            format!(
+                "{failed} 'set-max-intset-entries') - it only decides what OBJECT ENCODING answers\r\n"
+            ),
         ),
         (
             "CONFIG SET a b",

@@ -1,10 +1,10 @@
 //! Users and their rights, where a comparison with Redis can't show them: across ranges, while commands wait, and on a
 //! node that has just started.
 
-use super::common::{session, Faults, World};
+use super::common::{Faults, World, session};
 use super::text;
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::acl::{script_rights, AclRights};
+use rangekv_model_redis::acl::{AclRights, script_rights};
 use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_router_redis::resp::{Parser, RequestLimits};
 use rangekv_router_redis::users::{MetadataByName, MetadataLease, PasswordHash, Users};

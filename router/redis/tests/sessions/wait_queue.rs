@@ -1,6 +1,6 @@
 //! Many clients that wait for the same keys.
 
-use super::common::{session, Faults, World};
+use super::common::{Faults, World, session};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_router::txn::is_for_lock_resolver;
@@ -117,9 +117,11 @@ fn they_are_served_until_nothing_is_left() {
         clients.run(3_000);
         let replies = clients.replies();
         assert_eq!(replies.len(), elements);
-        assert!(replies
-            .iter()
-            .all(|(_, reply)| *reply == format!("*2 $1 {key} $1 x ")));
+        assert!(
+            replies
+                .iter()
+                .all(|(_, reply)| *reply == format!("*2 $1 {key} $1 x "))
+        );
         assert!(
             key != "c" || replies[0].0 < 2,
             "it was not the turn of {replies:?}"

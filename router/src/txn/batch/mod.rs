@@ -21,10 +21,10 @@ mod speculation;
 
 pub use predictions::ReplyPredictions;
 
-use super::work::{
-    BatchMember, ForwardedTxn, TxnNextStep, TxnProperties, TxnWork, Vote, OPTIMISTIC_READS_MAX,
-};
 use super::SharedTxnState;
+use super::work::{
+    BatchMember, ForwardedTxn, OPTIMISTIC_READS_MAX, TxnNextStep, TxnProperties, TxnWork, Vote,
+};
 use crate::cache::Routes;
 use bytes::Bytes;
 use predictions::ReplyPredictor;

@@ -3,7 +3,7 @@
 use super::predictions::{ReplyPredictions, ReplyPredictor};
 use crate::bugs::{self, Bug};
 use crate::cache::Routes;
-use crate::txn::work::{lock_keys_of, BatchMember, SubRequest, TxnNextStep, Vote};
+use crate::txn::work::{BatchMember, SubRequest, TxnNextStep, Vote, lock_keys_of};
 use bytes::Bytes;
 
 /// The most commands of a member, and the most bytes of these and their replies.

@@ -16,12 +16,12 @@ use crate::txn::lock_resolver::{MARKS_KEPT_MS, POLL_MS};
 use crate::txn::run::TxnIo;
 use crate::txn::wire::{self, Answer, ParticipantAddress, TxnAttemptId};
 use crate::txn::work::lock_keys_of;
-use crate::txn::{count, TxnFailure};
+use crate::txn::{TxnFailure, count};
 use bytes::Bytes;
 use prost::Message;
+use rangekv_proto::internal::Addresses;
 use rangekv_proto::internal::txn_reply::Sequenced;
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare};
-use rangekv_proto::internal::Addresses;
 use rangekv_proto::{ParticipantVotes, RequestError, Response, TraceMark};
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -274,7 +274,7 @@ impl CommitGroup {
             }
             Err(RequestError::OutcomeUnknown(_))
             | Ok(Answer::Done(_) | Answer::State(_) | Answer::Tried(_)) => {
-                return count(&shared.metrics.disturbed)
+                return count(&shared.metrics.disturbed);
             }
             Ok(Answer::Overtaken(timestamp)) => {
                 coordinator.latest_us = coordinator.latest_us.max(timestamp);

@@ -13,7 +13,7 @@ mod group;
 use super::expiring_set::ExpiringSet;
 use super::run::TxnIo;
 use super::snapshot_read::SnapshotReplies;
-use super::work::{lock_keys_of, SubRequest};
+use super::work::{SubRequest, lock_keys_of};
 use super::{SharedTxnState, TxnAttemptId};
 use bytes::Bytes;
 use group::CommitGroup;

@@ -3,15 +3,15 @@
 //! Each message goes to the leader of the range that holds a key, wherever that is now. It is sent again until it is
 //! answered, which changes nothing the second time.
 
-use super::{LockedResolver, LOCK_RESOLVER_TOKENS};
+use super::{LOCK_RESOLVER_TOKENS, LockedResolver};
 use crate::cache::RequestTarget;
 use crate::dispatch::IdHasher;
-use crate::retry::{backoff_ms, FailedAttempt, RetryAction};
+use crate::retry::{FailedAttempt, RetryAction, backoff_ms};
 use crate::txn::run::candidate;
 use crate::txn::wire::{self, TxnAttemptId};
 use bytes::Bytes;
-use rangekv_proto::internal::txn_request::{Kind, Release};
 use rangekv_proto::RequestError;
+use rangekv_proto::internal::txn_request::{Kind, Release};
 use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
 

@@ -26,12 +26,12 @@ mod resolution;
 use super::run::TxnIo;
 use super::wire::{self, Answer, ParticipantAddress, TxnAttemptId};
 use crate::cache::{RequestTarget, RouteSnapshot, SharedRouteCache};
-use crate::retry::{backoff_ms, RetryPolicy};
+use crate::retry::{RetryPolicy, backoff_ms};
 use crate::stores::StoreSender;
 use bytes::Bytes;
 use delivery::{PendingRequest, RequestQueue};
 use parking_lot::Mutex;
-use rangekv_proto::internal::txn_reply::{state::Kind as ParticipantState, State};
+use rangekv_proto::internal::txn_reply::{State, state::Kind as ParticipantState};
 use rangekv_proto::{
     OrphanedTxnAttempt, ParticipantVotes, ReplySink, RequestBody, RequestError, Response, TraceMark,
 };

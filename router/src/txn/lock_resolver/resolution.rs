@@ -1,12 +1,12 @@
 //! What the lock resolver knows of one attempt, and what follows from that.
 
-use super::delivery::PendingRequest;
 use super::AttemptOutcome;
+use super::delivery::PendingRequest;
 use crate::txn::wire::{ParticipantAddress, TxnAttemptId};
 use bytes::Bytes;
-use rangekv_proto::internal::txn_reply::{state::Kind as ParticipantState, State};
-use rangekv_proto::internal::txn_request::{Abort, Commit, Forget, Kind, Probe};
 use rangekv_proto::ParticipantVotes;
+use rangekv_proto::internal::txn_reply::{State, state::Kind as ParticipantState};
+use rangekv_proto::internal::txn_request::{Abort, Commit, Forget, Kind, Probe};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum ResolutionStage {

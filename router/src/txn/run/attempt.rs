@@ -2,11 +2,11 @@
 //!
 //! Invariant: an attempt that does not commit hands all of that to the [lock resolver](crate::txn::lock_resolver).
 
-use super::speculative_runs::TriedCommand;
 use super::TxnIo;
+use super::speculative_runs::TriedCommand;
 use crate::cache::{RequestTarget, Routes};
-use crate::txn::wire::{ParticipantAddress, TxnAttemptId};
 use crate::txn::SharedTxnState;
+use crate::txn::wire::{ParticipantAddress, TxnAttemptId};
 use bytes::Bytes;
 use rangekv_proto::Route;
 use std::sync::Arc;

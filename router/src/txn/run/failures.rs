@@ -4,9 +4,9 @@ use super::forwarding::FORWARDS_MAX;
 use super::offload::TxnWorkSlot;
 use super::round::ParticipantCall;
 use super::{
-    candidate, TxnControlFlow, TxnCoordinator, TxnFailure, TxnIo, TxnResult, TxnStage, UnroutedKey,
+    TxnControlFlow, TxnCoordinator, TxnFailure, TxnIo, TxnResult, TxnStage, UnroutedKey, candidate,
 };
-use crate::cache::{RequestTarget, LOST_CHECK_MS};
+use crate::cache::{LOST_CHECK_MS, RequestTarget};
 use crate::dispatch::PROBE_TERM;
 use crate::retry::RouterError;
 use crate::txn::batch::TxnBatch;
@@ -133,7 +133,7 @@ impl TxnCoordinator {
             Err(TxnFailure::Router(RouterError::Unavailable(_)))
                 if io.now_ms >= self.retries.first_deadline_ms =>
             {
-                return false
+                return false;
             }
             Err(TxnFailure::Conflict(lock_key)) if !lock_key.is_empty() => return false,
             Err(failure) if io.now_ms < self.retries.deadline_ms => failure,

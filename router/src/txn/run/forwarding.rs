@@ -14,7 +14,7 @@ use crate::txn::expiring_set::hash;
 use crate::txn::path_choice::TxnPath;
 use crate::txn::wire::TxnAttemptId;
 use crate::txn::work::WorkName;
-use crate::txn::{count, sequencer_hints, SharedTxnState};
+use crate::txn::{SharedTxnState, count, sequencer_hints};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::{IdempotencyRecord, SequencerReply, SequencerRequest};

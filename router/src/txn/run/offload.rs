@@ -2,7 +2,7 @@
 //!
 //! The work is with that thread meanwhile. The run does nothing until it has it back.
 
-use super::{reply_memory, TxnControlFlow, TxnCoordinator, TxnIo, TxnStage};
+use super::{TxnControlFlow, TxnCoordinator, TxnIo, TxnStage, reply_memory};
 use crate::txn::work::{TxnNextStep, TxnWork};
 use bytes::Bytes;
 use parking_lot::Mutex;

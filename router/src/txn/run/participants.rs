@@ -8,10 +8,10 @@ use super::{
 use crate::txn::wire;
 use crate::txn::work::{SubRequest, Vote};
 use bytes::Bytes;
+use rangekv_proto::RequestBody;
 use rangekv_proto::internal::txn_request::{
     Commands, Kind, Prepare, Reserve, SpeculativeRun, Step,
 };
-use rangekv_proto::RequestBody;
 use std::collections::BTreeMap;
 
 impl TxnCoordinator {

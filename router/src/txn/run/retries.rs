@@ -6,7 +6,7 @@
 use super::{TxnControlFlow, TxnFailure};
 use crate::cache::RequestTarget;
 use crate::retry::{
-    backoff_ms, Backpressure, FailedAttempt, RetryAction, RetryPolicy, RouterError, IMMEDIATE_MAX,
+    Backpressure, FailedAttempt, IMMEDIATE_MAX, RetryAction, RetryPolicy, RouterError, backoff_ms,
 };
 use bytes::Bytes;
 use rangekv_proto::RequestError;

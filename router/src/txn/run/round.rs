@@ -3,10 +3,10 @@
 //! Invariant: each round has tokens of its own, so a late response to an earlier one never counts.
 
 use super::TxnIo;
-use crate::cache::{RequestTarget, LOST_AFTER_MS};
+use crate::cache::{LOST_AFTER_MS, RequestTarget};
 use crate::trace::TracedCalls;
-use crate::txn::work::Vote;
 use crate::txn::SharedTxnState;
+use crate::txn::work::Vote;
 use bytes::Bytes;
 use rangekv_proto::{RequestBody, TraceMark};
 

@@ -7,9 +7,9 @@ use super::{PendingRequest, TxnControlFlow, TxnCoordinator, TxnIo, TxnStage};
 use crate::txn::count;
 use crate::txn::work::{SubRequest, Vote};
 use bytes::Bytes;
+use rangekv_proto::internal::IdempotencyRecord;
 use rangekv_proto::internal::txn_reply::Tried;
 use rangekv_proto::internal::txn_request::SpeculativeRun;
-use rangekv_proto::internal::IdempotencyRecord;
 
 /// A command that a participant holds.
 pub(super) struct TriedCommand {

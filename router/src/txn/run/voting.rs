@@ -4,8 +4,8 @@
 //! [lock resolver](crate::txn::lock_resolver) asks for it.
 
 use super::{
-    reply_memory, ForwardingGuard, ParticipantState, TxnControlFlow, TxnCoordinator, TxnIo,
-    TxnStage,
+    ForwardingGuard, ParticipantState, TxnControlFlow, TxnCoordinator, TxnIo, TxnStage,
+    reply_memory,
 };
 use crate::retry::RouterError;
 use crate::txn::count;

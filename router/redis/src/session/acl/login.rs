@@ -8,8 +8,8 @@
 //! - **late-logins-are-provisional**: a login at a time for which the users were never shown to be current is repeated with
 //!   the next users. If these refuse it, the connection ends. Any other login outlasts its password, as in Redis.
 
-use crate::session::{router_error, RedisFrontend, Session};
-use crate::users::{MetadataLease, PasswordHash, User, Users, DEFAULT};
+use crate::session::{RedisFrontend, Session, router_error};
+use crate::users::{DEFAULT, MetadataLease, PasswordHash, User, Users};
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;
@@ -18,8 +18,8 @@ use rangekv_model_redis::table::subcommands;
 use rangekv_proto::UserNameHash;
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::StoreSender;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the \
                            default user. Are you sure your configuration is correct?";

@@ -8,12 +8,12 @@
 //! Beyond Redis: subscriptions, `MONITOR` and tracking go on only as long as the user [has those commands](Session::may_listen).
 
 use crate::pubsub::ChannelKind;
+use crate::session::Session;
 use crate::session::jobs::cross_range::is_exec;
 use crate::session::pipeline::CommandContext;
-use crate::session::Session;
 use crate::users::acl_log::AclDenial;
 use bytes::Bytes;
-use rangekv_model_redis::acl::{script_rights, AllowedDatabases, MissingRight, PermissionDenial};
+use rangekv_model_redis::acl::{AllowedDatabases, MissingRight, PermissionDenial, script_rights};
 use rangekv_model_redis::command_codec::encode_command;
 use rangekv_model_redis::table::action::{RouterAction, TransactionCommand};
 use rangekv_model_redis::table::spec::{self, CommandFlags, CommandSpec};

@@ -1,11 +1,11 @@
 //! `ACL`: shows and changes the [users](crate::users).
 
 use crate::pubsub::PubSubRequest;
+use crate::session::Session;
 use crate::session::commands::cluster::LocalNodeTask;
 use crate::session::commands::pubsub::{QuestionOrReply, ReplyFormat};
 use crate::session::commands::{help, integer, unknown_subcommand};
 use crate::session::pipeline::PendingCommand;
-use crate::session::Session;
 use crate::users::{AclChange, User};
 use bytes::Bytes;
 use rangekv_model_redis::acl::AclSelector;
@@ -39,8 +39,7 @@ const HELP: &[&str] = &[
     "    Refused: there is no file of users. Each change is stored at once.",
 ];
 
-const NO_FILE: &str =
-    "ERR This Redis instance is not configured to use an ACL file. Users are replicated, and each \
+const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. Users are replicated, and each \
                        change is on disk before it is answered.";
 
 /// Entries that `ACL LOG` answers without a count.
@@ -92,7 +91,7 @@ impl Session {
         let count = match &args[2..] {
             [] => LOG_DEFAULT,
             [reset] if reset.eq_ignore_ascii_case(b"reset") => {
-                return Ok((PubSubRequest::ResetAclLog, ReplyFormat::Flushed))
+                return Ok((PubSubRequest::ResetAclLog, ReplyFormat::Flushed));
             }
             [count] => integer(count)?.max(0),
             _ => return Err(CommandError::subcommand_syntax("ACL", &args[1]).to_reply()),

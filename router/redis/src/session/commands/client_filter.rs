@@ -6,7 +6,7 @@ use super::clients::{ClientHandle, ClientType};
 use super::integer;
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use rangekv_model_redis::error::{printable, CommandError};
+use rangekv_model_redis::error::{CommandError, printable};
 use rangekv_model_redis::reply;
 use std::collections::BTreeSet;
 use std::mem::discriminant;

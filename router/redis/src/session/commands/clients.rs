@@ -4,10 +4,10 @@
 //! ids are unique in the cluster, and say which node to ask. The counter begins at the time of the process's start, so a
 //! restart does not repeat the ids of the process before, unless that accepted more than 10,000 connections a second.
 
-use crate::pubsub::invalidation_queue::{InvalidatedKeys, InvalidationQueue};
 use crate::pubsub::PubSubOutbox;
-use crate::session::usage::{ClientIdentity, ClientUsage, ClientUsageTable};
+use crate::pubsub::invalidation_queue::{InvalidatedKeys, InvalidationQueue};
 use crate::session::RedisFrontend;
+use crate::session::usage::{ClientIdentity, ClientUsage, ClientUsageTable};
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 const COUNTER_BITS: u32 = 33;

@@ -17,6 +17,7 @@ use crate::session::jobs::rdb_sync::RdbSyncJob;
 use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand, StartCondition};
 use crate::session::{ClusterMode, Session};
 use crate::users::AclChange;
+use NodeCommandAction::{Reply, Request, Scan};
 use bytes::Bytes;
 use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::printable;
@@ -30,7 +31,6 @@ use rangekv_model_redis::wait::WaitTarget;
 use rangekv_proto::{StoreId, UserNameHash};
 use rangekv_router::stores::StoreSender;
 use std::sync::Weak;
-use NodeCommandAction::{Reply, Request, Scan};
 
 /// A task that a connection gives to its process. Stores are named as administrators name them: by name,
 /// number, or node id.
@@ -192,7 +192,7 @@ impl Session {
             CrossNodeCommand::Sync => return RdbSyncJob::start(self, command),
             // Earlier writes must have been answered.
             CrossNodeCommand::Wait if !self.may_start(command, StartCondition::AllCalls) => {
-                return CommandStage::Waiting
+                return CommandStage::Waiting;
             }
             CrossNodeCommand::Wait => self.wait(args, protocol).map(Request),
         };

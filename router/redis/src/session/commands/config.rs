@@ -9,14 +9,14 @@ use crate::session::pipeline::PendingCommand;
 use crate::session::{ClusterMode, Config, RedisFrontend, Session};
 use crate::settings::{self, SettingArea, SettingSpec, SettingValues, SettingsChange};
 use crate::settings::{
-    BUSY_AFTER, CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
+    BUSY_AFTER, CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOW_MAX_LEN, SLOWER_THAN, TIMEOUT,
 };
 use crate::users;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::subcommands;
-use rangekv_model_redis::{glob, BOUNDS};
+use rangekv_model_redis::{BOUNDS, glob};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 

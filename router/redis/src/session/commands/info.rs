@@ -4,7 +4,7 @@
 
 use super::clients::ConnectionCounts;
 use crate::metrics::{CommandStats, FrontendMetricsSnapshot, OTHER};
-use crate::session::{node_id, ClusterMode, ClusterView, RedisFrontend, Session};
+use crate::session::{ClusterMode, ClusterView, RedisFrontend, Session, node_id};
 use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
 use rangekv_model_redis::command_codec::RespVersion;
@@ -394,8 +394,8 @@ mod tests {
     use crate::session::NodeServices;
     use rangekv_proto::{ReplySink, Response, StoreId};
     use rangekv_router::txn::SharedTxnState;
-    use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::{OnceLock, Weak};
 
     /// Counts a byte and resets the counters, once, while `INFO` is being answered.

@@ -3,7 +3,7 @@
 //! A command that names ids asks their nodes. Any other `CLIENT KILL` asks all nodes.
 
 use super::client_filter::{ClientFilter, FilterCommand};
-use super::clients::{may_own, owners, ClientRegistry};
+use super::clients::{ClientRegistry, may_own, owners};
 use super::integer;
 use super::pubsub::{QuestionOrReply, ReplyFormat};
 use crate::pubsub::PubSubRequest;

@@ -6,7 +6,7 @@
 
 use super::{help, unknown_subcommand};
 use crate::metrics::LATENCY_BOUNDS_US;
-use crate::session::{counters, Session};
+use crate::session::{Session, counters};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::reply::{self, ReplyWriter};

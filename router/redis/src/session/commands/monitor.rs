@@ -4,10 +4,10 @@
 //! script's reply, and is shown then. Commands of administrators are left out, and passwords are replaced. The format is that
 //! of Redis 7.4.
 
-use crate::pubsub::events::COMMANDS;
 use crate::pubsub::PubSubRequest;
-use crate::session::acl::secrets;
+use crate::pubsub::events::COMMANDS;
 use crate::session::Session;
+use crate::session::acl::secrets;
 use bytes::Bytes;
 use rangekv_model_redis::acl::script_rights;
 use rangekv_model_redis::command_codec::decode_command;

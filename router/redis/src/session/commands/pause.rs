@@ -8,20 +8,20 @@ use super::clients::ConnectionControl;
 use super::pubsub::{QuestionOrReply, ReplyFormat};
 use crate::functions::FunctionCache;
 use crate::pubsub::PubSubRequest;
-use crate::session::jobs::cross_range::is_exec;
 use crate::session::Session;
+use crate::session::jobs::cross_range::is_exec;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::command_codec::DecodedCommand;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::script::ScriptSource;
 use rangekv_model_redis::table::action::{BroadcastCommand, ConnectionCommand, RouterAction};
-use rangekv_model_redis::table::spec::{lookup, CommandFlags, CommandSpec};
+use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec, lookup};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, number, reply};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A pause of a node's connections, or none. It has a cache line of its own: each command reads it, and nothing that is
 /// written often may lie beside it.

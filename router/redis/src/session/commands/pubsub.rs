@@ -23,8 +23,9 @@ use crate::session::jobs::{CommandJob, JobContext, JobInput, JobStep};
 use crate::session::pipeline::{
     CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
 };
-use crate::session::{token, Session};
+use crate::session::{Session, token};
 use crate::users::acl_log;
+use RouterAction::{Local, Multi, Subscription};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::CommandError;
@@ -39,7 +40,6 @@ use rangekv_router::stores::StoreSender;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::repeat;
 use std::sync::Arc;
-use RouterAction::{Local, Multi, Subscription};
 
 /// Messages are moved to the buffer of replies until it holds this many bytes.
 const MOVED_BYTES: usize = 256 << 10;

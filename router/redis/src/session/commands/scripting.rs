@@ -1,15 +1,15 @@
 //! `EVALSHA`, `SCRIPT`, what scripts ask about nodes, and what others hear of scripts: messages, and for `MONITOR` the commands that they call.
 
-use super::pubsub::{introspection, QuestionOrReply, ReplyFormat};
+use super::pubsub::{QuestionOrReply, ReplyFormat, introspection};
 use super::{arity, help, info, unknown_subcommand};
 use crate::pubsub::{PubSubHub, PubSubRequest, PubSubResponse};
-use crate::session::{token, RedisFrontend, Session};
+use crate::session::{RedisFrontend, Session, token};
 use bytes::Bytes;
 use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::range_answer::RangeAnswer as Evaluated;
 use rangekv_model_redis::reply::{self, ReplyWriter};
-use rangekv_model_redis::script::messages::ScriptMessage;
 use rangekv_model_redis::script::ScriptSource;
+use rangekv_model_redis::script::messages::ScriptMessage;
 use rangekv_proto::StoreId;
 use rangekv_router::stores::StoreSender;
 

@@ -5,8 +5,8 @@
 
 use super::info::REDIS_VERSION;
 use super::{help, integer};
-use crate::session::jobs::rdb_sync::NO_STREAM;
 use crate::session::Session;
+use crate::session::jobs::rdb_sync::NO_STREAM;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::layout::keys::DatabaseLayout;
@@ -43,26 +43,45 @@ impl Session {
             Err(reply::error(&format!("ERR {name} {why}")))
         };
         match action {
-            ServerCommand::BgSave | ServerCommand::BgRewriteAof if self.frontend.config.is_throwaway => refused(KEEPS_NOTHING),
+            ServerCommand::BgSave | ServerCommand::BgRewriteAof
+                if self.frontend.config.is_throwaway =>
+            {
+                refused(KEEPS_NOTHING)
+            }
             ServerCommand::BgSave => match &args[1..] {
-                [how] if !how.eq_ignore_ascii_case(b"schedule") => Err(CommandError::Syntax.to_reply()),
+                [how] if !how.eq_ignore_ascii_case(b"schedule") => {
+                    Err(CommandError::Syntax.to_reply())
+                }
                 [_, _, ..] => Err(CommandError::Syntax.to_reply()),
-                _ if self.frontend.node.ask_for_restore_point() => Ok(reply::simple("Background saving started")),
+                _ if self.frontend.node.ask_for_restore_point() => {
+                    Ok(reply::simple("Background saving started"))
+                }
                 _ => refused(NO_BACKUP),
             },
             ServerCommand::BgRewriteAof => Ok(reply::simple(
                 "Background append only file rewriting started",
             )),
-            ServerCommand::LastSave => Ok(reply::int((self.frontend.node.restore_point_ms() / 1_000) as i64)),
+            ServerCommand::LastSave => Ok(reply::int(
+                (self.frontend.node.restore_point_ms() / 1_000) as i64,
+            )),
             ServerCommand::Role if self.login.user.name == SENTINEL_USER => {
-                let (names, mut reply) = (self.frontend.master_names(), ReplyWriter::new(self.state.protocol));
+                let (names, mut reply) = (
+                    self.frontend.master_names(),
+                    ReplyWriter::new(self.state.protocol),
+                );
                 reply.array(2).bulk(b"sentinel").bulks(names);
                 Ok(reply.finish())
             }
             ServerCommand::Role => Ok(self.role()),
             ServerCommand::ReplicaOf => match number::parse_int(&args[2]) {
-                _ if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") => Ok(reply::ok()),
-                Some(0..=65535) => refused("is not supported: every node takes writes, and the cluster places replicas by itself"),
+                _ if args[1].eq_ignore_ascii_case(b"no")
+                    && args[2].eq_ignore_ascii_case(b"one") =>
+                {
+                    Ok(reply::ok())
+                }
+                Some(0..=65535) => refused(
+                    "is not supported: every node takes writes, and the cluster places replicas by itself",
+                ),
                 _ => Err(reply::error("ERR Invalid master port")),
             },
             ServerCommand::Failover => match args {
@@ -84,7 +103,9 @@ impl Session {
                     Ok(reply.finish())
                 }
                 b"help" => Ok(help(self.state.protocol, "MODULE", MODULE_HELP)),
-                _ => refused("can't load or unload anything: search and JSON are built in, and there are no other modules"),
+                _ => refused(
+                    "can't load or unload anything: search and JSON are built in, and there are no other modules",
+                ),
             },
             ServerCommand::Lolwut => self.lolwut(args),
         }

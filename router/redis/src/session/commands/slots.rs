@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use rangekv_model_redis::command_codec::RespVersion;
-use rangekv_model_redis::layout::keys::{self, mix, SLOTS};
+use rangekv_model_redis::layout::keys::{self, SLOTS, mix};
 use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_proto::{Replica, ReplicaRole, Route, StoreId};
 use std::collections::{BTreeMap, BTreeSet};

@@ -13,7 +13,7 @@ use crate::session::acl::secrets;
 use crate::session::{RedisFrontend, Session};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::acl::{script_rights, AllowedDatabases};
+use rangekv_model_redis::acl::{AllowedDatabases, script_rights};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::number;
@@ -207,7 +207,9 @@ impl Session {
             kind @ ("large-request" | "large-reply") => Err(reply::error(&format!(
                 "ERR COMMANDLOG of the type {kind} is not supported: RangeKV logs only slow commands"
             ))),
-            _ => Err(reply::error("ERR type should be one of the following: slow, large-request, large-reply")),
+            _ => Err(reply::error(
+                "ERR type should be one of the following: slow, large-request, large-reply",
+            )),
         }
     }
 

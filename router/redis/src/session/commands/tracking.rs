@@ -10,11 +10,11 @@
 
 use super::connection::on_or_off;
 use super::integer;
-use crate::pubsub::tracked_keys::TrackingClient;
 use crate::pubsub::PubSubHub;
+use crate::pubsub::tracked_keys::TrackingClient;
+use crate::session::Session;
 use crate::session::jobs::cross_range::is_exec;
 use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand};
-use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::command_codec::DecodedCommand;
 use rangekv_model_redis::error::CommandError;
@@ -25,8 +25,8 @@ use rangekv_model_redis::table::spec::{
     self, CommandFlags, CommandGroup, CommandScope, CommandSpec,
 };
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The state of a connection's `CLIENT TRACKING`.
 pub(crate) struct TrackingState {

@@ -27,9 +27,12 @@ use crate::session::jobs::{CommandJob, JobContext, JobInput, JobStep};
 use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand, PipelineBarrier};
 use crate::session::{LocalNodeTask, Session};
 use crate::settings::{SettingValues, SettingsChange};
+use BroadcastCommand::{Clients, Listen, Scripts};
+use ConnectionCommand::{Client, Config, Hello, Ping, Quit, Reset};
+use TransactionCommand::{Begin, Discard, Exec, Unwatch, Watch};
 use bytes::Bytes;
 use rangekv_model::memory::make;
-use rangekv_model_redis::command_codec::{encode_command, DecodedCommand, RespVersion};
+use rangekv_model_redis::command_codec::{DecodedCommand, RespVersion, encode_command};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::exec::COMMANDS_MAX;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
@@ -42,9 +45,6 @@ use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, number, reply};
 use rangekv_proto::Response;
 use rangekv_router::stores::StoreSender;
-use BroadcastCommand::{Clients, Listen, Scripts};
-use ConnectionCommand::{Client, Config, Hello, Ping, Quit, Reset};
-use TransactionCommand::{Begin, Discard, Exec, Unwatch, Watch};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 

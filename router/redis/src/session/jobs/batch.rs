@@ -17,13 +17,14 @@
 //! Scripts whose keys lie in several ranges would take several round trips each. So a pipeline that begins with one runs [on predicted
 //! replies](rangekv_router::txn::batch), and may be forwarded to a sequencer. It waits for keys as each of its scripts would.
 
-use super::cross_range::{may_predict, origin, own_work, reaches_out, CrossRangeJob};
-use super::independent::{facts, SubRequests};
+use super::cross_range::{CrossRangeJob, may_predict, origin, own_work, reaches_out};
+use super::independent::{SubRequests, facts};
 use super::{JobContext, JobStep};
-use crate::cross_range::{member, CrossRangeCommands, ScriptPlacement};
+use crate::cross_range::{CrossRangeCommands, ScriptPlacement, member};
 use crate::session::pipeline::{CommandStage, PendingCommand};
 use crate::session::recent_pushes::PushLocation;
 use crate::session::{LastWrite, Session};
+use CrossRangePlan::{MoveElement, MoveLastElement, Script};
 use bytes::Bytes;
 use rangekv_model_redis::blocking::pops;
 use rangekv_model_redis::internal::InternalCommand;
@@ -34,11 +35,10 @@ use rangekv_model_redis::table::cross_range_plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{self, CommandFlags};
 use rangekv_proto::RangeId;
 use rangekv_router::stores::StoreSender;
+use rangekv_router::txn::TxnFailure;
 use rangekv_router::txn::run::TxnResult;
 use rangekv_router::txn::work::{TxnWork, WorkName};
-use rangekv_router::txn::TxnFailure;
 use std::collections::BTreeSet;
-use CrossRangePlan::{MoveElement, MoveLastElement, Script};
 
 /// The most members of a batch, and of one whose scripts run on predictions.
 const MEMBERS_MAX: usize = 256;

@@ -16,7 +16,7 @@
 //! for the lengths of both.
 
 use super::wait_queue::WaitTicket;
-use super::{blocking_read, gather, CommandJob, JobContext, JobInput, JobStep};
+use super::{CommandJob, JobContext, JobInput, JobStep, blocking_read, gather};
 use crate::cross_range::CrossRangeWait;
 use crate::session::commands::clients::{BlockedGuard, ClientHandle, UnblockMode};
 use crate::session::pipeline::{
@@ -27,7 +27,7 @@ use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::blocking::{self, kind_of, may_block, sources};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::raw_reads;
 use rangekv_model_redis::layout::keys;
@@ -35,8 +35,8 @@ use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::range_answer::ReplyCategory;
 use rangekv_model_redis::reply;
 use rangekv_router::dispatch::CallOutcome;
-use rangekv_router::txn::run::TxnResult;
 use rangekv_router::txn::TxnCoordinator;
+use rangekv_router::txn::run::TxnResult;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -222,7 +222,7 @@ impl BlockedWait {
         self.unread_keys = match (self.unread_keys.last(), outcome.result.map(is_wrong)) {
             (Some(&DESTINATION), Ok(true)) => &[SOURCE],
             (Some(&SOURCE), Ok(false)) => {
-                return JobStep::Reply(CommandError::WrongType.to_reply())
+                return JobStep::Reply(CommandError::WrongType.to_reply());
             }
             _ => &[],
         };

@@ -6,12 +6,12 @@
 
 use super::batch::PipelineBatch;
 use super::independent::SubRequests;
-use super::{blocking_read, CommandJob, JobContext, JobInput, JobStep};
+use super::{CommandJob, JobContext, JobInput, JobStep, blocking_read};
 use crate::cross_range::{
-    member, CrossRangeCommands, KeyVersionKind, KeyVersionsRead, TxnEvalInputs,
+    CrossRangeCommands, KeyVersionKind, KeyVersionsRead, TxnEvalInputs, member,
 };
 use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand, StartCondition};
-use crate::session::{router_error, Session};
+use crate::session::{Session, router_error};
 use bytes::Bytes;
 use rangekv_model_redis::command_codec::DecodedCommand;
 use rangekv_model_redis::events::EventClasses;

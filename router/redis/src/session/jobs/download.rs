@@ -18,11 +18,11 @@ use crate::session::pipeline::{
     CommandContext, CommandStage, KeyAccessLevel, KeysUsed, PendingCommand, Pipeline,
     PipelineBarrier,
 };
-use crate::session::{router_error, Config, Session};
+use crate::session::{Config, Session, router_error};
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::command_codec::{encode_slices, RespVersion};
-use rangekv_model_redis::internal::download::{self, DownloadReply};
+use rangekv_model_redis::command_codec::{RespVersion, encode_slices};
 use rangekv_model_redis::internal::InternalCommand;
+use rangekv_model_redis::internal::download::{self, DownloadReply};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::layout::strings::CHUNK_BYTES;
 use rangekv_model_redis::range_answer::RangeAnswer;
@@ -191,7 +191,7 @@ impl StringDownload {
             }
             (DownloadStep::Seal, DownloadReply::Sealed) => return self.complete(),
             (DownloadStep::Page(_) | DownloadStep::Seal, _) if self.overtaken => {
-                return JobStep::Reply(reply::error(OVERTAKEN))
+                return JobStep::Reply(reply::error(OVERTAKEN));
             }
             (DownloadStep::Page(_) | DownloadStep::Seal, _) => self.next = DownloadStep::Mend,
             (_, DownloadReply::Chunks { next, chunks }) => {

@@ -8,7 +8,7 @@
 //! - The reply waits for all pages that were asked for. So it never precedes a removal, unless it is `UNKNOWN`.
 
 use super::keyspace_scan::{KeyspaceScan, PageOutcome};
-use super::{page_call, CommandJob, JobContext, JobInput, JobStep};
+use super::{CommandJob, JobContext, JobInput, JobStep, page_call};
 use crate::reply::is_error;
 use crate::session::pipeline::KeysUsed;
 use crate::session::router_error;

@@ -6,13 +6,13 @@
 
 use super::cross_range::{is_exec, origin};
 use super::{CommandJob, JobContext, JobInput, JobStep};
-use crate::cross_range::execution::{unreadable, CommandExecution, ExecutionStep};
+use crate::cross_range::execution::{CommandExecution, ExecutionStep, unreadable};
 use crate::cross_range::member;
 use crate::session::commands::array_of;
 use crate::session::pipeline::{CommandStage, PendingCommand};
-use crate::session::{router_error, Session};
+use crate::session::{Session, router_error};
 use bytes::Bytes;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::exec;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
@@ -24,11 +24,11 @@ use rangekv_proto::EvaluatorId;
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::StoreSender;
 use rangekv_router::trace::TracedCalls;
+use rangekv_router::txn::TxnFailure;
 use rangekv_router::txn::group_commit::{self, GroupTicket, LOCK_KEYS_MAX};
 use rangekv_router::txn::path_choice::{TxnPath, TxnPathInputs};
 use rangekv_router::txn::snapshot_read::{SnapshotRead, SnapshotReplies};
 use rangekv_router::txn::work::SubRequest;
-use rangekv_router::txn::TxnFailure;
 
 /// The job of commands over several ranges that need no replies of each other, such as `MGET` and `MSET`.
 pub(crate) struct IndependentTxnJob {

@@ -21,12 +21,12 @@ use crate::session::commands::info;
 use crate::session::pipeline::{
     CommandContext, CommandStage, KeysUsed, PendingCommand, StartCondition,
 };
-use crate::session::{router_error, Session};
+use crate::session::{Session, router_error};
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::internal::paging;
 use rangekv_model_redis::internal::InternalCommand;
+use rangekv_model_redis::internal::paging;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::action::{KeyspaceCommand, RouterAction};

@@ -7,7 +7,7 @@ use super::blocking::UNBLOCKED;
 use super::{CommandJob, JobContext, JobInput, JobStep};
 use crate::session::commands::clients::{BlockedGuard, UnblockMode};
 use crate::session::pipeline::{CommandStage, KeysUsed, PendingCommand, StartCondition};
-use crate::session::{token, LocalNodeTask, Session};
+use crate::session::{LocalNodeTask, Session, token};
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 

@@ -10,7 +10,7 @@ use crate::session::job_driver::after_reply;
 use crate::session::pipeline::{
     CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
 };
-use crate::session::{router_error, Session};
+use crate::session::{Session, router_error};
 use bytes::Bytes;
 use rangekv_model_redis::blocking::may_block;
 use rangekv_model_redis::command_codec::{encode_command, with_author};

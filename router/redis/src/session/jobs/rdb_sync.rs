@@ -3,8 +3,8 @@
 //! No stream of writes follows the file. So a client must have said that it wants none: a replica would ask for files without end.
 
 use super::{CommandJob, JobContext, JobInput, JobStep};
-use crate::session::pipeline::{CommandStage, KeysUsed, PendingCommand, StartCondition};
 use crate::session::Session;
+use crate::session::pipeline::{CommandStage, KeysUsed, PendingCommand, StartCondition};
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;

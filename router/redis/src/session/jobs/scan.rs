@@ -19,7 +19,7 @@
 //! Ordinals or prefixes of keys would be cheaper there, but an ordinal shifts when a key
 //! before it is deleted, and a prefix that fits into 48 bits does not tell such keys apart.
 
-use super::scan_cursor::{self, ScanCursor, HASH_MAX};
+use super::scan_cursor::{self, HASH_MAX, ScanCursor};
 use bytes::Bytes;
 use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::CommandError;

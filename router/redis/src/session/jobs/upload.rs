@@ -14,9 +14,9 @@
 use super::page_call;
 use crate::reply as parse;
 use crate::resp::{ParseStep, Parser, ProtocolError};
-use crate::session::{counters, router_error, Session};
+use crate::session::{Session, counters, router_error};
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::internal::upload::{self, UploadReference};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply;

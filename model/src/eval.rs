@@ -17,7 +17,7 @@ mod txn;
 
 pub use cancel::{attempt, give_up, is_given_up};
 pub use merge::{merge_records, merge_scan};
-pub use txn::{HeldKeyLookup, NestedEffects, Txn, BYTES_PER_STEP};
+pub use txn::{BYTES_PER_STEP, HeldKeyLookup, NestedEffects, Txn};
 
 use crate::statistics::StatisticsView;
 use bytes::Bytes;

@@ -67,7 +67,7 @@ fn head(key: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slots::{slot, slot_start, SLOTS};
+    use crate::slots::{SLOTS, slot, slot_start};
     use proptest::prelude::*;
 
     /// As the Redis model lays it out, for a user key without zero bytes.

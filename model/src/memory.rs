@@ -6,7 +6,7 @@
 //! A [`MemoryMeteredView`] view counts what is read. Code whose allocations may be much larger than its input calls [`make`] first.
 //! Replies and writes do so by themselves. The count belongs to the thread, so no caller has to pass it along.
 
-use crate::eval::{attempt, give_up, View, Visitor, WriteVisitor};
+use crate::eval::{View, Visitor, WriteVisitor, attempt, give_up};
 use crate::statistics::StatisticsView;
 use crate::time_budget::{self, EvaluationTimer};
 use bytes::Bytes;

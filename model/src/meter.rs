@@ -12,7 +12,7 @@
 use crate::eval::give_up;
 use crate::time_budget;
 use std::cell::Cell;
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// The limits are checked once in so many steps.
 const STEPS_PER_CHECK: u64 = 32;

@@ -13,8 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{OnceLock, PoisonError, RwLock};
 
 /// What a client is told.
-pub const REFUSAL: &str =
-    "this command has crashed a store, and is refused for 10 minutes; nothing was written. Please report it as a bug";
+pub const REFUSAL: &str = "this command has crashed a store, and is refused for 10 minutes; nothing was written. Please report it as a bug";
 
 /// The length of an encoded command, big-endian, and its SHA-1 hash.
 pub type Fingerprint = [u8; 28];

@@ -1,6 +1,6 @@
 //! Tells the tenants of a range apart, so that the flush of one does not concern the others.
 
-use crate::database::{all_databases, Database, DatabaseSet};
+use crate::database::{Database, DatabaseSet, all_databases};
 use bytes::Bytes;
 
 /// The number of a Redis database. `None` stands for all other data, such as DynamoDB's tables.

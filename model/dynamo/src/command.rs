@@ -6,12 +6,12 @@
 use super::derived_writes::DerivedWrite;
 use super::encoded_items::EncodedItems;
 use super::idempotency::IdempotencyToken;
-use super::item_codec::{put_bytes, put_length, DecodeCursor};
+use super::item_codec::{DecodeCursor, put_bytes, put_length};
 use super::keys::{self, TOKENS};
 use super::schema::{InvalidOperation, KeyAttribute, KeySchema, KeyType};
 use super::stream::StreamShard;
 use super::value::{DynamoValue, Item};
-use super::wire::{put_fields, put_variant, Wire};
+use super::wire::{Wire, put_fields, put_variant};
 use super::write_plan::TableWritePlan;
 use bytes::Bytes;
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@
 
 use super::command::{DynamoReply, ItemOperation};
 use super::derived_writes::DerivedWrites;
-use super::evaluate::{all_or_none, check_inside, invalid_key, CommandAbort, Result};
+use super::evaluate::{CommandAbort, Result, all_or_none, check_inside, invalid_key};
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Txn, View};
 

@@ -7,13 +7,13 @@
 //! Invariant (effects-with-the-item): an item and its effects are written by one evaluation, or by one transaction.
 
 use super::command::{ItemAction, ItemOperation};
-use super::evaluate::{check_inside, is_inside, Result};
+use super::evaluate::{Result, check_inside, is_inside};
 use super::index::SecondaryIndex;
-use super::item_codec::{encode_item, DecodeCursor};
+use super::item_codec::{DecodeCursor, encode_item};
 use super::schema::InvalidOperation;
 use super::stream::{self, ItemChangeRecord, ItemEventKind, StreamShard};
-use super::value::{item_size, Item};
-use super::wire::{put_variant, Wire};
+use super::value::{Item, item_size};
+use super::wire::{Wire, put_variant};
 use super::write_plan::{self, TableWritePlan};
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Txn};

@@ -3,7 +3,7 @@
 //! To decode an item takes an allocation for each name and value. Most items of a page only pass through: from their
 //! records to the reply, and from there to JSON. So they are only measured on the way.
 
-use super::item_codec::{map_of, put_length, put_map, DecodeCursor, ValueHeader};
+use super::item_codec::{DecodeCursor, ValueHeader, map_of, put_length, put_map};
 use super::value::Item;
 use super::wire::Wire;
 use rangekv_model::memory::make;

@@ -6,13 +6,13 @@
 //! Invariant (plain-is-the-same): commands, writes and replies are byte for byte those of the general path. Whatever
 //! is unusual or invalid is left to that path.
 
-use super::command::{begin, ItemAction, TableInfo, DONE, EACH, ENDED, FORMAT, ONE};
+use super::command::{DONE, EACH, ENDED, FORMAT, ItemAction, ONE, TableInfo, begin};
 use super::encoded_items::{measure, pass_entries, pass_value};
-use super::evaluate::{is_inside, unreadable, Result};
-use super::item_codec::{map_of, put_length, put_map, record_of, DecodeCursor, ValueHeader};
+use super::evaluate::{Result, is_inside, unreadable};
+use super::item_codec::{DecodeCursor, ValueHeader, map_of, put_length, put_map, record_of};
 use super::keys;
 use super::schema::{KeyAttribute, KeyType, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
-use super::value::{Item, ITEM_BYTES_MAX};
+use super::value::{ITEM_BYTES_MAX, Item};
 use super::wire::Wire;
 use super::write_plan::{self, TableWritePlan};
 use bytes::Bytes;

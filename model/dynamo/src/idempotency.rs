@@ -11,7 +11,7 @@
 use super::command::ItemOperation;
 use super::item_codec::DecodeCursor;
 use super::keys;
-use super::wire::{put_fields, put_list, Wire};
+use super::wire::{Wire, put_fields, put_list};
 
 const FORMAT: u8 = 2;
 

@@ -10,7 +10,7 @@
 
 use super::expr::ast::{ParsedUpdate, SetOperand};
 use super::keys;
-use super::schema::{check_key_sizes, InvalidOperation, KeyAttribute, KeySchema, EMPTY_KEY};
+use super::schema::{EMPTY_KEY, InvalidOperation, KeyAttribute, KeySchema, check_key_sizes};
 use super::schema::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use super::value::{DynamoValue, Item};
 use bytes::Bytes;
@@ -122,8 +122,14 @@ impl SecondaryIndex {
                 "{ATTEMPTED} the secondary index key beyond allowed size limits"
             ))
         };
-        match self.invalid_keys(changed).next().map(|(.., invalid_key)| invalid_key) {
-            Some(InvalidIndexKey::Type) => Err(format!("{ATTEMPTED} the secondary index key to unsupported type").into()),
+        match self
+            .invalid_keys(changed)
+            .next()
+            .map(|(.., invalid_key)| invalid_key)
+        {
+            Some(InvalidIndexKey::Type) => {
+                Err(format!("{ATTEMPTED} the secondary index key to unsupported type").into())
+            }
             Some(InvalidIndexKey::Empty(what)) => Err(InvalidOperation::EmptyKey(format!(
                 "One or more parameter values are not valid. {ATTEMPTED} a secondary index key to a value that is not supported. {EMPTY_KEY} {what} value."
             ))),

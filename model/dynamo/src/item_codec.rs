@@ -7,7 +7,7 @@
 //! True, false and null are type bytes alone. Never change a code: old records are read for ever.
 
 use super::number::Number;
-use super::value::{item_size, DynamoValue, Item, DEPTH_MAX};
+use super::value::{DEPTH_MAX, DynamoValue, Item, item_size};
 use bytes::Bytes;
 use rangekv_model::memory::make;
 use std::collections::{BTreeMap, BTreeSet};

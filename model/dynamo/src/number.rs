@@ -38,7 +38,9 @@ pub enum NumberError {
     )]
     Overflow,
     /// Below 1E-130, and not zero.
-    #[error("Number underflow. Attempting to store a number with magnitude smaller than supported range")]
+    #[error(
+        "Number underflow. Attempting to store a number with magnitude smaller than supported range"
+    )]
     Underflow,
 }
 

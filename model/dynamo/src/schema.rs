@@ -115,9 +115,13 @@ pub fn check_key_sizes(partition: &[usize], sort: &[usize]) -> Result<(), String
             "Size of hashkey has exceeded the maximum size limit of{PARTITION_KEY_BYTES_MAX} bytes"
         )
     } else if partition.iter().sum::<usize>() > PARTITION_KEY_BYTES_MAX {
-        format!("Aggregated size of all hash keys has exceeded the size limit of {PARTITION_KEY_BYTES_MAX} bytes")
+        format!(
+            "Aggregated size of all hash keys has exceeded the size limit of {PARTITION_KEY_BYTES_MAX} bytes"
+        )
     } else if sort.iter().sum::<usize>() > SORT_KEY_BYTES_MAX {
-        format!("Aggregated size of all range keys has exceeded the size limit of {SORT_KEY_BYTES_MAX} bytes")
+        format!(
+            "Aggregated size of all range keys has exceeded the size limit of {SORT_KEY_BYTES_MAX} bytes"
+        )
     } else {
         return Ok(());
     };

@@ -19,13 +19,13 @@
 
 use super::command::DynamoReply;
 use super::derived_writes::DerivedWrite;
-use super::evaluate::{check_inside, clip, is_inside, unreadable, CommandAbort, Result};
+use super::evaluate::{CommandAbort, Result, check_inside, clip, is_inside, unreadable};
 use super::item_codec::DecodeCursor;
 use super::keys;
 use super::value::Item;
-use super::wire::{put_fields, Wire};
+use super::wire::{Wire, put_fields};
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, EvalContext, Txn, View};
+use rangekv_model::eval::{EvalContext, Txn, View, continue_if};
 use std::ops::{ControlFlow, Range};
 
 /// First byte of the keys of all shards.

@@ -2,7 +2,7 @@
 //!
 //! A struct is its fields in order. An enum is the code of its variant, then the variant's fields.
 
-use super::item_codec::{put_bytes, put_length, put_map, DecodeCursor};
+use super::item_codec::{DecodeCursor, put_bytes, put_length, put_map};
 use super::value::Item;
 use bytes::Bytes;
 

@@ -12,12 +12,12 @@
 //! A record is the format byte 0x03, then the plan. It is not an item, and scans skip it.
 
 use super::command::DynamoReply;
-use super::evaluate::{clip, is_inside, unreadable, CommandAbort, Result};
+use super::evaluate::{CommandAbort, Result, clip, is_inside, unreadable};
 use super::index::SecondaryIndex;
 use super::item_codec::DecodeCursor;
 use super::keys;
 use super::stream::StreamSettings;
-use super::wire::{put_fields, Wire};
+use super::wire::{Wire, put_fields};
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Txn, View};
 

@@ -23,7 +23,7 @@ use crate::types::stream::blocking_read::BlockingReadArgs;
 use crate::types::stream::{self, RedisStream};
 use crate::types::zset::zset_pop;
 use bytes::Bytes;
-use rangekv_model::eval::{KeyWaitRequest, LockKeyChange, WaitersToWake, WOKEN};
+use rangekv_model::eval::{KeyWaitRequest, LockKeyChange, WOKEN, WaitersToWake};
 
 /// The name of a wait for a value of this type. No other wait has this `id`.
 pub fn wait_name(kind: ValueKind, id: &[u8]) -> Bytes {

@@ -5,9 +5,9 @@
 
 use crate::command_codec::{self, DecodedCommand};
 use crate::error::CommandError;
-use crate::internal::{flush, InternalCommand};
+use crate::internal::{InternalCommand, flush};
 use crate::layout::keys::{self, ClosedDatabases};
-use crate::{exec, RedisModel};
+use crate::{RedisModel, exec};
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 

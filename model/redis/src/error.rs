@@ -88,7 +88,9 @@ pub enum CommandError {
     #[error("{0}")]
     Text(String),
     /// The command would write more than one entry of the log may hold.
-    #[error("ERR the command would write more than 256 MiB of elements at once; take smaller ranges or counts")]
+    #[error(
+        "ERR the command would write more than 256 MiB of elements at once; take smaller ranges or counts"
+    )]
     TooMuch,
     /// A key lies outside the range that was asked. The router hears [`NeedsOtherRanges`](crate::range_answer::RangeAnswer).
     #[error("{}", crate::range_answer::NEEDS_OTHER_RANGES[1..].trim_end())]

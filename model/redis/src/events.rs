@@ -276,8 +276,8 @@ pub fn take(notes: &mut Bytes) -> Option<KeyspaceEvent> {
 mod tests {
     use super::super::harness::Keyspace;
     use super::*;
-    use crate::internal::gc;
     use crate::internal::InternalCommand;
+    use crate::internal::gc;
     use crate::layout::keys::Database;
 
     #[test]

@@ -55,7 +55,7 @@ use crate::layout::keys::Database;
 use crate::layout::value::ValueRecord;
 use crate::table::action::{RouterAction, TransactionCommand};
 use crate::table::cross_range_plan::CrossRangePlan;
-use crate::table::key_specs::{KeyAccessModes, MovableKeys, CHANGES};
+use crate::table::key_specs::{CHANGES, KeyAccessModes, MovableKeys};
 use crate::table::row_builders;
 use crate::table::spec::{self, CommandFlags, CommandGroup, CommandScope, CommandSpec};
 use crate::table::subcommands;
@@ -333,12 +333,12 @@ fn remove_if_expired(call: &mut CommandCall, key: &Bytes) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::harness::Keyspace;
     use super::super::RedisModel;
+    use super::super::harness::Keyspace;
     use super::*;
     use crate::layout::keys;
-    use command_codec::{encode_command, RespVersion};
-    use rangekv_model::eval::{attempt, EvalContext, Evaluator, Txn, WatchTracker};
+    use command_codec::{RespVersion, encode_command};
+    use rangekv_model::eval::{EvalContext, Evaluator, Txn, WatchTracker, attempt};
     use std::collections::{BTreeMap, BTreeSet};
 
     fn encoded(line: &str) -> Bytes {

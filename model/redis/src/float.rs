@@ -5,8 +5,8 @@
 //! digit more than necessary, or a last digit that is one off. This module always gives the shortest digits.
 
 use super::long_double;
-use rustc_apfloat::ieee::Double;
 use rustc_apfloat::Float as _;
+use rustc_apfloat::ieee::Double;
 
 /// Parses a score: a text that C's `strtod` reads completely. `None` for anything else, for NaN,
 /// and for numbers that are too large for a double, or so small that they become zero.

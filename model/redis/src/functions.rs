@@ -20,7 +20,7 @@ use super::glob;
 use super::rdb::kind::LIBRARY;
 use super::rdb::{self, RdbReader, RdbWriter};
 use super::reply::{self, ReplyWriter};
-use super::script::{RegisteredFunction, ScriptSource, FLAGS};
+use super::script::{FLAGS, RegisteredFunction, ScriptSource};
 use crate::layout::keys;
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -390,8 +390,7 @@ mod tests {
     /// The expected replies are those of Redis 7.2.11, here and below.
     #[test]
     fn libraries_are_refused_as_redis_does() {
-        const OF_NAMES: &str =
-            "-ERR Library names can only contain letters, numbers, or underscores(_) and must be \
+        const OF_NAMES: &str = "-ERR Library names can only contain letters, numbers, or underscores(_) and must be \
                                 at least one character long";
         for (code, expected) in [
             ("return 1", "-ERR Missing library metadata"),
@@ -431,7 +430,9 @@ mod tests {
     #[test]
     fn functions_are_registered_as_in_redis() {
         let missing = |name: &str| {
-            format!("ERR user_function:2: Script attempted to access nonexistent global variable '{name}'")
+            format!(
+                "ERR user_function:2: Script attempted to access nonexistent global variable '{name}'"
+            )
         };
         for (body, expected) in [
             ("redis.call('ping')", missing("call")),
@@ -532,13 +533,25 @@ redis.register_function{function_name='bad',callback=function(k,a) return redis.
             ("FCALL nope x y", "-ERR Function not found"),
             ("FCALL add x y", "-ERR Bad number of keys provided"),
             ("FCALL add -1", "-ERR Number of keys can't be negative"),
-            ("FCALL add 3 a", "-ERR Number of keys can't be greater than number of args"),
+            (
+                "FCALL add 3 a",
+                "-ERR Number of keys can't be greater than number of args",
+            ),
             ("FCALL set 1 k v", "+OK"),
             ("FCALL ro 1 k", "$1 v"),
             ("FCALL_RO ro 1 k", "$1 v"),
-            ("FCALL_RO set 1 k v", "-ERR Can not execute a script with write flag using *_ro command."),
-            ("FCALL err 0", "-ERR Unknown Redis command called from script script: err, on @user_function:6."),
-            ("FCALL err2 0", "-ERR user_function:7: boom script: err2, on @user_function:7."),
+            (
+                "FCALL_RO set 1 k v",
+                "-ERR Can not execute a script with write flag using *_ro command.",
+            ),
+            (
+                "FCALL err 0",
+                "-ERR Unknown Redis command called from script script: err, on @user_function:6.",
+            ),
+            (
+                "FCALL err2 0",
+                "-ERR user_function:7: boom script: err2, on @user_function:7.",
+            ),
             (
                 "FCALL err4 0",
                 "-ERR user_function:8: Script attempted to access nonexistent global variable 'KEYS' script: err4, \
@@ -603,19 +616,34 @@ redis.register_function{function_name='bad',callback=function(k,a) return redis.
                 "*1 *6 $12 library_name $1 a $6 engine $3 LUA $9 functions *1 *6 $4 name $1 f $11 description $-1 \
                  $5 flags *0",
             ),
-            (&["LIST", "LIBRARYNAME"], "-ERR library name argument was not given"),
-            (&["LIST", "WITHCODE", "WITHCODE"], "-ERR Unknown argument WITHCODE"),
+            (
+                &["LIST", "LIBRARYNAME"],
+                "-ERR library name argument was not given",
+            ),
+            (
+                &["LIST", "WITHCODE", "WITHCODE"],
+                "-ERR Unknown argument WITHCODE",
+            ),
             (
                 &["STATS"],
                 "*4 $14 running_script $-1 $7 engines *2 $3 LUA *4 $15 libraries_count :2 $15 functions_count :2",
             ),
-            (&["FLUSH", "x"], "-ERR FUNCTION FLUSH only supports SYNC|ASYNC option"),
+            (
+                &["FLUSH", "x"],
+                "-ERR FUNCTION FLUSH only supports SYNC|ASYNC option",
+            ),
             (
                 &["FLUSH", "sync", "x"],
                 "-ERR unknown subcommand or wrong number of arguments for 'FLUSH'. Try FUNCTION HELP.",
             ),
-            (&["DELETE"], "-ERR wrong number of arguments for 'function|delete' command"),
-            (&["RESTORE", "xx"], "-ERR DUMP payload version or checksum are wrong"),
+            (
+                &["DELETE"],
+                "-ERR wrong number of arguments for 'function|delete' command",
+            ),
+            (
+                &["RESTORE", "xx"],
+                "-ERR DUMP payload version or checksum are wrong",
+            ),
             (
                 &["RESTORE", "xx", "foo"],
                 "-ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",

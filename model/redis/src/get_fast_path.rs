@@ -11,7 +11,7 @@ use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database};
 use crate::layout::value::{ValueKind, ValueRecord};
 use bytes::{Bytes, BytesMut};
-use rangekv_model::eval::{EvalContext, KeyLookupCounts, Txn, View, BYTES_PER_STEP};
+use rangekv_model::eval::{BYTES_PER_STEP, EvalContext, KeyLookupCounts, Txn, View};
 
 /// The length of a key takes one byte up to this.
 const KEY_BYTES_MAX: usize = 127;

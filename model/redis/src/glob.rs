@@ -282,7 +282,7 @@ fn write_class(class: &[bool; 256], pattern: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{covers, matches, GlobPattern, GlobSegment};
+    use super::{GlobPattern, GlobSegment, covers, matches};
     use proptest::prelude::*;
     use std::cell::Cell;
 

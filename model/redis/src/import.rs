@@ -10,7 +10,7 @@
 use crate::call::{CommandCall, CommandResult};
 use crate::command_codec::RespVersion;
 use crate::error::CommandError;
-use crate::internal::{gc, InternalCommand};
+use crate::internal::{InternalCommand, gc};
 use crate::layout::keys::{self, ClosedDatabases, Database, DatabaseLayout, DatabaseSet};
 use crate::number::parse_int;
 use crate::rdb::file::RdbValueChunk;

@@ -56,7 +56,7 @@ use error::CommandError;
 use internal::{hot_keys, migrate};
 use layout::keys::{self, Database};
 use rangekv_model::database::HEADER_BYTES;
-use rangekv_model::eval::{continue_if, EvalContext, Evaluator, LockKeyChange, Txn, LOCK_KEYS};
+use rangekv_model::eval::{EvalContext, Evaluator, LOCK_KEYS, LockKeyChange, Txn, continue_if};
 use rangekv_model::quarantine;
 use table::cross_range_plan::CrossRangePlan;
 use table::spec::{CommandFlags, CommandSpec};

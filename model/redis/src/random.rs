@@ -7,7 +7,7 @@
 use super::call::CommandCall;
 use super::continue_if;
 use super::error::CommandError;
-use crate::layout::collection::{copied, Collection};
+use crate::layout::collection::{Collection, copied};
 use crate::layout::keys;
 use bytes::Bytes;
 use rangekv_model::memory::make;

@@ -3,7 +3,7 @@
 //! They have no row in the table of commands, and their errors begin as those of unknown commands do. Libraries look for a
 //! feature in both ways, and must not find it. `docs/reference/limits.md` has the same list.
 
-use crate::error::{printable, CommandError};
+use crate::error::{CommandError, printable};
 
 /// Names in lower case, and why they are unsupported. A name that ends with a dot stands for all that begin so.
 #[rustfmt::skip]

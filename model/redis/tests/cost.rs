@@ -4,10 +4,10 @@
 
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, Visitor};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::RedisModel;
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::table::spec::{self, CommandScope};
-use rangekv_model_redis::RedisModel;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};

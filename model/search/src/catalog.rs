@@ -2,9 +2,9 @@
 //!
 //! The evaluation that makes a change also checks its user's rights, so a name can't come to mean another index in between.
 
-use crate::args::{quoted, unknown, ArgParser, Result};
+use crate::args::{ArgParser, Result, quoted, unknown};
 use crate::guard;
-use crate::schema::{authorize, DocumentAccess, FtCreateOptions, Schema};
+use crate::schema::{DocumentAccess, FtCreateOptions, Schema, authorize};
 use crate::skip_initial_scan;
 use crate::wire::{Catalog, Entry, Request, Response};
 use bytes::Bytes;
@@ -48,7 +48,7 @@ impl Catalog {
             0 => txn.delete(keys::indexes(db)),
             1..=BYTES_MAX => txn.put(keys::indexes(db), self.encode_to_vec()),
             _ => {
-                return Err("ERR the definitions of a database's indexes have at most 1 MiB".into())
+                return Err("ERR the definitions of a database's indexes have at most 1 MiB".into());
             }
         }
         Ok(())

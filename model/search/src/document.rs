@@ -1,11 +1,11 @@
 //! A document: the indexed fields of one key, on their way into a segment.
 
 use crate::aggregate::expression::KEY;
-use crate::args::{float, quoted, Result};
+use crate::args::{Result, float, quoted};
 use crate::guard;
 use crate::schema::{FieldKind, Schema, SchemaField};
 use crate::source_document::{JsonMatchFormat, SourceDocument, SourceValue};
-use crate::tokenizer::{self, PackedWords, GAP};
+use crate::tokenizer::{self, GAP, PackedWords};
 use crate::value::{ResultRow, ResultValue};
 use bytes::Bytes;
 use rangekv_model::memory;
@@ -156,7 +156,7 @@ impl FieldValues {
         let matches = match (found, &field.kind) {
             (SourceValue::Field(None), _) => return Ok(FieldValues::default()),
             (SourceValue::Field(Some(blob)), FieldKind::Vector(vector)) => {
-                return Ok(FieldValues::of_vectors(&vector.read(&blob)?))
+                return Ok(FieldValues::of_vectors(&vector.read(&blob)?));
             }
             (SourceValue::Field(Some(text)), _) => return Self::of_texts(schema, field, &[&text]),
             (SourceValue::Matches(matches), _) => matches,

@@ -10,9 +10,9 @@ use crate::wire::{Request, Response};
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_model::journal::lock_key_bytes;
-use rangekv_model_redis::internal::gc::{command_for, GcPageResult};
-use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::RedisModel;
+use rangekv_model_redis::internal::gc::{GcPageResult, command_for};
+use rangekv_model_redis::layout::keys::Database;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 

@@ -4,7 +4,7 @@
 //! unwinding, see [`meter`]. So no size of a query or of a document needs a bound of its own.
 
 use crate::args::Result;
-use crate::source_document::{SourceDocument, BYTES_PER_STEP};
+use crate::source_document::{BYTES_PER_STEP, SourceDocument};
 use rangekv_model::eval::Txn;
 use rangekv_model::{memory, meter, time_budget};
 

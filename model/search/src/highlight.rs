@@ -4,13 +4,13 @@
 //!
 //! Invariant: a text is cut only beside ASCII separators, so valid UTF-8 stays valid.
 
-use crate::args::{unsupported, ArgParser, Result};
+use crate::args::{ArgParser, Result, unsupported};
 use crate::guard::{allocate, look_up, read, spend};
-use crate::plan::{not_loaded, QueryPlan, ResultColumn};
+use crate::plan::{QueryPlan, ResultColumn, not_loaded};
 use crate::query::{Query, QueryNode, Term};
 use crate::schema::{FieldKind, Schema};
 use crate::source_document::JsonMatchFormat;
-use crate::tokenizer::{is_in_word, normalized, word_bytes, Language, StopWords};
+use crate::tokenizer::{Language, StopWords, is_in_word, normalized, word_bytes};
 use crate::wire::Hit;
 use bytes::Bytes;
 use rangekv_model::memory::make;

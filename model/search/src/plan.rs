@@ -1,8 +1,8 @@
 //! Reads `FT.SEARCH` and `FT.AGGREGATE`. The coordinator and each range make the same plan from the same arguments.
 
-use crate::aggregate::expression::KEY;
 use crate::aggregate::AggregateStep;
-use crate::args::{quoted, unknown, unsupported, upper, ArgParser, Result};
+use crate::aggregate::expression::KEY;
+use crate::args::{ArgParser, Result, quoted, unknown, unsupported, upper};
 use crate::guard::{self, TIME_MAX_MS};
 use crate::highlight::{HighlightOptions, Highlighter};
 use crate::query::score::Scorer;
@@ -135,7 +135,7 @@ impl<'a> CommonQueryOptions<'a> {
                     return Err(format!(
                         "ERR Parameters must be specified in PARAM VALUE pairs, and '{}' is odd",
                         odd.len()
-                    ))
+                    ));
                 }
             },
             "DIALECT" => match args.number("DIALECT")? {
@@ -143,7 +143,7 @@ impl<'a> CommonQueryOptions<'a> {
                 other => {
                     return Err(format!(
                         "ERR DIALECT requires a number from 1 to 4, not '{other}'"
-                    ))
+                    ));
                 }
             },
             // All matches are always counted.
@@ -313,7 +313,7 @@ impl QueryPlan {
             match &upper(typed)[..] {
                 "ADDSCORES" => has_scores = true,
                 "LOAD" if is_grouped => {
-                    return Err("ERR LOAD cannot be applied after GROUPBY".into())
+                    return Err("ERR LOAD cannot be applied after GROUPBY".into());
                 }
                 "LOAD" if args.take("*") => loads_all = true,
                 "LOAD" => loaded.extend(renamed(args.list("LOAD")?, "LOAD")?),

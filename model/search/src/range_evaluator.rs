@@ -13,11 +13,11 @@ use crate::source_document::BYTES_PER_STEP;
 use crate::wire::{Catalog, RangeTask, Request, Response};
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::eval::{EvalContext, Evaluator, Txn, REPLY_BYTES_MAX};
+use rangekv_model::eval::{EvalContext, Evaluator, REPLY_BYTES_MAX, Txn};
 use rangekv_model::{quarantine, time_budget};
 use rangekv_model_redis::layout::keys::{ClosedDatabases, Database};
 use rangekv_model_redis::table::action::SearchCommand;
-use rangekv_model_redis::{closed_databases, reply, RedisModel};
+use rangekv_model_redis::{RedisModel, closed_databases, reply};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -175,9 +175,9 @@ fn catalog(
     let mut catalog = Catalog::read(txn, db)?;
     match (task, &request.args[..]) {
         (RangeTask::Read, []) => Ok(found(catalog.entries)),
-        (RangeTask::Read, [name, ..]) => Ok(found(vec![catalog
-            .entries
-            .swap_remove(catalog.find(name)?)])),
+        (RangeTask::Read, [name, ..]) => Ok(found(vec![
+            catalog.entries.swap_remove(catalog.find(name)?),
+        ])),
         _ => {
             let changed = catalog.change(context, request)?;
             catalog.write(txn, db).map(|()| changed)

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::reply::ReplyWriter;
 
-pub use crate::info::{info, CursorCounts};
+pub use crate::info::{CursorCounts, info};
 
 /// The reply to the `FT.EXPLAIN` in `args`, for the index with this `definition`.
 pub fn explain(protocol: RespVersion, args: &[Bytes], definition: &[Bytes]) -> Result<Bytes> {

@@ -1,9 +1,9 @@
 //! What `FT.CREATE` defines: which keys are documents of an index, and which fields they have.
 
 use crate::aggregate::expression::Expression;
-use crate::args::{quoted, unknown, unsupported, upper, ArgParser, Result};
+use crate::args::{ArgParser, Result, quoted, unknown, unsupported, upper};
 use crate::guard;
-use crate::tokenizer::{default_stop_words, lower, Language, StopWords};
+use crate::tokenizer::{Language, StopWords, default_stop_words, lower};
 use crate::vector::VectorField;
 use bytes::Bytes;
 use rangekv_model::memory;
@@ -187,7 +187,7 @@ impl SchemaField {
                             return Err(format!(
                                 "ERR Tag separator must be a single character. Got {}",
                                 quoted(other)
-                            ))
+                            ));
                         }
                     }
                 }
@@ -195,7 +195,7 @@ impl SchemaField {
                     *weight = crate::args::weight(args.value("WEIGHT")?, "WEIGHT")?
                 }
                 FieldKind::Text { .. } if args.take("PHONETIC") => {
-                    return Err(unsupported("PHONETIC"))
+                    return Err(unsupported("PHONETIC"));
                 }
                 _ => match known.iter().find(|flag| args.take(flag)) {
                     Some(flag) => flags.push(*flag),
@@ -244,7 +244,7 @@ impl<'a> FtCreateOptions<'a> {
                     options.skip_positions.extend([at, at + 1]);
                 }
                 word @ ("LANGUAGE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY" | "INDEXALL") => {
-                    return Err(unsupported(word))
+                    return Err(unsupported(word));
                 }
                 word => match HINTS.into_iter().find(|it| *it == word) {
                     Some(hint) => options.hints.push(hint),

@@ -8,7 +8,7 @@ use crate::guard;
 use crate::schema::FtCreateOptions;
 use crate::wire::{Catalog, Request, Response, SkipMarkReservation};
 use bytes::Bytes;
-use rangekv_model::eval::{EvalContext, Txn, View, DISTINCT_SEED_BITS};
+use rangekv_model::eval::{DISTINCT_SEED_BITS, EvalContext, Txn, View};
 use rangekv_model_redis::documents::KeyPrefixes;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::layout::value::{ValueKind, ValueRecord};

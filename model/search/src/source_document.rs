@@ -189,7 +189,7 @@ impl SourceDocument<'_> {
                     Json::Null => return Some(ResultValue::Null),
                     Json::Bool(is_true) => return Some(ResultValue::from(*is_true)),
                     Json::Number(number) if form == JsonMatchFormat::Typed => {
-                        return number.as_f64().map(ResultValue::Number)
+                        return number.as_f64().map(ResultValue::Number);
                     }
                     Json::String(text) => {
                         memory::make(text.len());

@@ -1,6 +1,6 @@
 //! Cuts texts into words, finds their stems, and matches them with patterns.
 
-use crate::args::{quoted, upper, Result};
+use crate::args::{Result, quoted, upper};
 use crate::guard;
 use rangekv_model::meter;
 use rust_stemmers::{Algorithm, Stemmer};
@@ -116,10 +116,12 @@ pub(crate) fn word_bytes(text: &[u8]) -> usize {
 
 /// The words of a text, in lower case. Only words with capitals or backslashes are copied.
 pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
-    std::iter::from_fn(move || loop {
-        match word_bytes(text) {
-            0 => text = text.get(1..)?,
-            bytes => return text.split_off(..bytes).map(normalized),
+    std::iter::from_fn(move || {
+        loop {
+            match word_bytes(text) {
+                0 => text = text.get(1..)?,
+                bytes => return text.split_off(..bytes).map(normalized),
+            }
         }
     })
 }

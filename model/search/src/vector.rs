@@ -1,6 +1,6 @@
 //! Fields of vectors: their options, their formats and their distances. All arithmetic is in floats of 32 bits.
 
-use crate::args::{self, number, quoted, upper, Result};
+use crate::args::{self, Result, number, quoted, upper};
 use bytes::Bytes;
 use wide::f32x8;
 
@@ -111,7 +111,10 @@ impl VectorField {
             }
         }
         let missing = |name| {
-            format!("ERR Missing mandatory parameter: cannot create {} index without specifying {name} argument", upper(algorithm))
+            format!(
+                "ERR Missing mandatory parameter: cannot create {} index without specifying {name} argument",
+                upper(algorithm)
+            )
         };
         Ok(VectorField {
             element: element.ok_or_else(|| missing("TYPE"))?,

@@ -1,6 +1,6 @@
 //! Merging iterators: scans of a view with newer records on top, as an LSM tree merges its levels.
 
-use super::{entries_within, View, Visitor};
+use super::{View, Visitor, entries_within};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

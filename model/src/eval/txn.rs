@@ -1,12 +1,12 @@
 //! The state of one evaluation: its writes over a view, its steps, and all else that it hands to the engine.
 
 use super::{
-    attempt, entries_within, give_up, merge_scan, KeyLookupCounts, KeyWaitRequest, View, Visitor,
-    WatchTracker, WriteVisitor,
+    KeyLookupCounts, KeyWaitRequest, View, Visitor, WatchTracker, WriteVisitor, attempt,
+    entries_within, give_up, merge_scan,
 };
 use crate::database::ClosedDatabases;
 use crate::footprint::KeyFootprint;
-use crate::memory::{make, RECORD_BYTES};
+use crate::memory::{RECORD_BYTES, make};
 use crate::statistics::StatisticsView;
 use crate::time_budget;
 use bytes::Bytes;

@@ -5,12 +5,12 @@
 //! clash. An error of a function comes after those of its operands.
 
 use super::ast::{Comparator, Condition, Operand, ParsedUpdate, SetOperand};
-use super::lexer::{tokens, Token, TokenKind};
+use super::lexer::{Token, TokenKind, tokens};
 use super::path::{DocumentPath, PathConflict, PathStep};
 use super::reserved_words::is_reserved;
-use super::{ExpressionKind, Placeholders, BYTES_MAX, OPERATORS_MAX};
+use super::{BYTES_MAX, ExpressionKind, OPERATORS_MAX, Placeholders};
 use crate::number::Number;
-use crate::value::{DynamoValue, DEPTH_MAX, TYPE_NAMES};
+use crate::value::{DEPTH_MAX, DynamoValue, TYPE_NAMES};
 use std::cmp::Ordering;
 
 /// How deep parentheses and functions may be nested in an operand. There is a bound because the parser recurses.
@@ -319,7 +319,9 @@ impl<'a> Parser<'a> {
             let list = self.arguments()?;
             if list.len() > IN_MAX {
                 let count = list.len();
-                let why = format!("The IN operator is provided with too many operands; number of operands: {count}");
+                let why = format!(
+                    "The IN operator is provided with too many operands; number of operands: {count}"
+                );
                 self.note(ParseErrorPriority::Meaning, why);
             }
             list.iter()
@@ -435,7 +437,7 @@ impl<'a> Parser<'a> {
     fn type_name(&mut self, operand: &Operand) -> String {
         match operand {
             Operand::Value(DynamoValue::S(name)) if TYPE_NAMES.contains(&&**name) => {
-                return name.clone()
+                return name.clone();
             }
             Operand::Value(DynamoValue::S(name)) => {
                 let why = format!(
@@ -485,7 +487,9 @@ impl<'a> Parser<'a> {
             _ => return,
         };
         let (a, b) = (shown(a), shown(b));
-        let why = format!("The BETWEEN operator requires {wanted}; lower bound operand: AttributeValue: {a}, upper bound operand: AttributeValue: {b}");
+        let why = format!(
+            "The BETWEEN operator requires {wanted}; lower bound operand: AttributeValue: {a}, upper bound operand: AttributeValue: {b}"
+        );
         self.note(ParseErrorPriority::Meaning, why);
     }
 
@@ -547,7 +551,9 @@ impl<'a> Parser<'a> {
         Ok(match self.placeholders.value(placeholder) {
             Some(value) => value.clone(),
             None => {
-                let why = format!("An expression attribute value used in expression is not defined; attribute value: {placeholder}");
+                let why = format!(
+                    "An expression attribute value used in expression is not defined; attribute value: {placeholder}"
+                );
                 self.note(ParseErrorPriority::Meaning, why);
                 // All checks accept this type.
                 DynamoValue::S(String::new())
@@ -597,7 +603,9 @@ impl<'a> Parser<'a> {
                 match self.placeholders.name(placeholder) {
                     Some(name) => Ok(name.clone()),
                     None => {
-                        let why = format!("An expression attribute name used in the document path is not defined; attribute name: {placeholder}");
+                        let why = format!(
+                            "An expression attribute name used in the document path is not defined; attribute name: {placeholder}"
+                        );
                         self.note(ParseErrorPriority::Meaning, why);
                         Ok(placeholder.to_owned())
                     }
@@ -624,7 +632,9 @@ impl<'a> Parser<'a> {
                     Some(PathConflict::Conflict) => "conflict",
                     None => continue,
                 };
-                let why = format!("Two document paths {clash} with each other; must remove or rewrite one of these paths; path one: {one}, path two: {two}");
+                let why = format!(
+                    "Two document paths {clash} with each other; must remove or rewrite one of these paths; path one: {one}, path two: {two}"
+                );
                 return self.note(ParseErrorPriority::Clash, why);
             }
         }

@@ -5,7 +5,7 @@
 use super::ast::{ParsedUpdate, SetOperand};
 use super::path::{DocumentPath, PathStep};
 use crate::number::NumberError;
-use crate::value::{DynamoValue, Item, ITEM_BYTES_MAX};
+use crate::value::{DynamoValue, ITEM_BYTES_MAX, Item};
 use std::collections::BTreeMap;
 
 /// Why an update can't be carried out on an item. The words are DynamoDB's.

@@ -9,7 +9,7 @@ pub mod script_rights;
 mod selector;
 
 pub use databases::AllowedDatabases;
-pub use selector::{has_blank, AclSelector};
+pub use selector::{AclSelector, has_blank};
 
 use super::reply;
 use crate::table::spec::{self, CommandSpec};

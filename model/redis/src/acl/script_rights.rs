@@ -11,7 +11,7 @@
 //! argument counts, and the frontend appends one whenever the user is restricted or the client's last argument looks like one.
 
 use super::AclRights;
-use crate::command_codec::{decode_command, encode_command, RespVersion};
+use crate::command_codec::{RespVersion, decode_command, encode_command};
 use crate::layout::keys::{Database, DatabaseSet};
 use crate::table::spec::{self, CommandGroup};
 use bytes::Bytes;

@@ -5,7 +5,7 @@ use super::{
     sub_request, upload,
 };
 use crate::call::{CommandCall, CommandResult};
-use crate::command_codec::{encode_command, RespVersion};
+use crate::command_codec::{RespVersion, encode_command};
 use crate::error::CommandError;
 use crate::layout::keys::{self, Database};
 use crate::types::stream::blocking_read;

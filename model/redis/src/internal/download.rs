@@ -19,7 +19,7 @@
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::layout::strings::{trimmed, StoredString, CHUNK_BYTES};
+use crate::layout::strings::{CHUNK_BYTES, StoredString, trimmed};
 use crate::layout::value::ValueKind;
 use crate::number::parse_int;
 use crate::reply;
@@ -343,11 +343,13 @@ mod tests {
             )[..],
             b"$-1\r\n"
         );
-        assert!(run(
-            &mut keyspace,
-            &[InternalCommand::Get.name(), b"s", &whole_max(5)]
-        )
-        .starts_with(b"-WRONGTYPE "));
+        assert!(
+            run(
+                &mut keyspace,
+                &[InternalCommand::Get.name(), b"s", &whole_max(5)]
+            )
+            .starts_with(b"-WRONGTYPE ")
+        );
         let large = parse(&run(
             &mut keyspace,
             &[InternalCommand::Get.name(), b"k", &whole_max(4)],

@@ -16,6 +16,7 @@
 
 use super::paging;
 use super::upload;
+use crate::RedisModel;
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
@@ -25,7 +26,6 @@ use crate::layout::keys::{self, ClosedDatabases, DatabaseLayout, DatabaseSet};
 use crate::layout::value::{ValueKind, ValueRecord};
 use crate::types::data_type::{self, ElementOwnership, GarbageVerdict};
 use crate::types::hash::hash_expiry;
-use crate::RedisModel;
 use bytes::Bytes;
 use rangekv_model::eval::{KeyLookupCounts, View};
 use rangekv_model::statistics::RecordSummarizer;

@@ -1,7 +1,7 @@
 //! Finds the clients' commands and keys in a request to a range, for the lists of hot keys.
 
 use super::InternalCommand;
-use crate::command_codec::{encode_slices, DecodedCommand};
+use crate::command_codec::{DecodedCommand, encode_slices};
 use crate::exec;
 use crate::layout::keys::record_key;
 use crate::range_answer::RangeAnswer;

@@ -560,10 +560,12 @@ mod tests {
             }
             // Elements wait for garbage collection, however many there are.
             assert_eq!(keyspace.records.len(), left + ELEMENTS);
-            assert!(keyspace
-                .records
-                .iter()
-                .all(|(k, v)| others.get(k) == Some(v)));
+            assert!(
+                keyspace
+                    .records
+                    .iter()
+                    .all(|(k, v)| others.get(k) == Some(v))
+            );
             let mut keys = keyspace.records.keys().filter(|k| keys::is_metadata(k));
             assert!(keys.all(|key| keys::slot_and_database(key).unwrap().1.number != 0));
         }

@@ -6,14 +6,14 @@
 //! Keys can't be counted off, so the choice is only nearly uniform. A slot is chosen by its number of keys. A large slot is taken for a trie,
 //! and random branches lead to a place in it. The answer is any of the next [`WINDOW_KEYS`] keys.
 
-use super::paging::{bounds, visit, ScannedPage};
+use super::paging::{ScannedPage, bounds, visit};
 use crate::call::{CommandCall, CommandResult};
 use crate::command_codec::RespVersion;
 use crate::continue_if;
 use crate::layout::keys;
 use crate::reply;
 use bytes::Bytes;
-use rangekv_model::eval::{View, SEED_STEP};
+use rangekv_model::eval::{SEED_STEP, View};
 use std::ops::ControlFlow;
 
 const WINDOW_KEYS: usize = 1_024;

@@ -16,19 +16,19 @@
 //! Each range answers its sub-command in one evaluation, without expired keys. The sub-commands are steps of one transaction
 //! across ranges.
 
+use crate::RedisModel;
 use crate::call::{CommandCall, CommandResult};
-use crate::command_codec::{encode_command, RespVersion};
+use crate::command_codec::{RespVersion, encode_command};
 use crate::error::CommandError;
 use crate::internal::InternalCommand;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, Database};
 use crate::layout::meta::{CollectionMeta, NO_VERSION};
 use crate::layout::strings::StoredString;
-use crate::layout::value::{self, ValueKind, ValueRecord, RAW};
+use crate::layout::value::{self, RAW, ValueKind, ValueRecord};
 use crate::reply::ReplyWriter;
 use crate::table::spec::{self, CommandGroup};
 use crate::types::generic::sort;
-use crate::RedisModel;
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
 use std::collections::BTreeMap;

@@ -34,7 +34,7 @@ use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::keys::{self, Database};
 use crate::layout::strings::{StoredString, WHOLE_BYTES_MAX};
-use crate::layout::value::{string, ValueRecord};
+use crate::layout::value::{ValueRecord, string};
 use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
 use crate::table::cross_range_plan::{CrossRangePlan, ValueTransferKind};

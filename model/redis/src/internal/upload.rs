@@ -231,9 +231,9 @@ impl CommandCall<'_, '_> {
 mod tests {
     use super::super::gc::GcPageResult;
     use super::*;
-    use crate::command_codec::{encode_command, RespVersion};
+    use crate::command_codec::{RespVersion, encode_command};
     use crate::harness::Keyspace;
-    use crate::{exec, RedisModel};
+    use crate::{RedisModel, exec};
     use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 
     const PART: usize = 100_000;

@@ -18,7 +18,7 @@
 //!   says so, which saves reading them in vain each time.
 
 use super::keys;
-use super::meta::{CollectionMeta, ObjectEncoding, NO_VERSION};
+use super::meta::{CollectionMeta, NO_VERSION, ObjectEncoding};
 use super::packed::{self, ElementOrder, PackedElements};
 use super::value::{ValueKind, ValueRecord};
 use crate::call::{CommandCall, CommandResult};
@@ -29,7 +29,7 @@ use crate::number::parse_int;
 use crate::types::hash::hash_expiry;
 use crate::types::zset;
 use bytes::Bytes;
-use rangekv_model::eval::{View, Visitor, DISTINCT_SEED_BITS};
+use rangekv_model::eval::{DISTINCT_SEED_BITS, View, Visitor};
 use std::ops::ControlFlow;
 
 /// The most elements that may be packed again. This is far below [`packed::ENTRIES_MAX`], so that a

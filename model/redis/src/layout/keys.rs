@@ -57,10 +57,10 @@ use rangekv_model::database::HEADER_BYTES;
 use std::borrow::Cow;
 
 pub use rangekv_model::database::{
-    all_databases, is_interleaved, ClosedDatabases, Database, DatabaseLayout, DatabaseSet,
-    DATABASES_DEFAULT,
+    ClosedDatabases, DATABASES_DEFAULT, Database, DatabaseLayout, DatabaseSet, all_databases,
+    is_interleaved,
 };
-pub use rangekv_model::slots::{hash_tag, slot, slot_at, slot_start, SLOTS, TAG};
+pub use rangekv_model::slots::{SLOTS, TAG, hash_tag, slot, slot_at, slot_start};
 
 /// The key of the record with all libraries of [functions](crate::functions). No keyspace scan meets it.
 pub const FUNCTIONS: &[u8] = b"\x20\xFFfunctions";

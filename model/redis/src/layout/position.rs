@@ -12,7 +12,7 @@
 //!
 //! Invariant: no garbage lies between the ends, and none of it has a fraction.
 
-use super::collection::{position_bytes, position_of, Collection};
+use super::collection::{Collection, position_bytes, position_of};
 use super::keys::POSITIONS;
 use crate::call::CommandCall;
 use crate::continue_if;

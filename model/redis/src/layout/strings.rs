@@ -25,15 +25,15 @@
 //!   write replaces it.
 
 use super::keys;
-use super::value::{self, ValueKind, ValueRecord, RAW};
+use super::value::{self, RAW, ValueKind, ValueRecord};
+use crate::WRITTEN_BYTES_MAX;
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::long_double::LongDouble;
 use crate::reply::{self, ReplyWriter};
-use crate::WRITTEN_BYTES_MAX;
 use bytes::Bytes;
-use rangekv_model::eval::{Txn, View, BYTES_PER_STEP};
+use rangekv_model::eval::{BYTES_PER_STEP, Txn, View};
 use rangekv_model::memory::make;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;

@@ -5,8 +5,8 @@ use super::keys::{self, VERSION_BYTES};
 use super::meta::CollectionMeta;
 use super::strings::LargeStringMeta;
 use super::value::{ValueKind, ValueRecord};
-use crate::internal::gc;
 use crate::RedisModel;
+use crate::internal::gc;
 use rangekv_model::eval::View;
 use rangekv_model::statistics::{ElementExtent, RecordCounts, RecordSummarizer, RecordSummary};
 

@@ -4,8 +4,8 @@
 //! consumers, consumers without pending entries, and when and how often a pending entry was delivered. The order of the
 //! members of a JSON object is left out, too: Redis may change it when it removes one.
 
-use super::file::RdbValueChunk;
 use super::RdbValue;
+use super::file::RdbValueChunk;
 use sha1::{Digest as _, Sha1};
 
 /// A digest of a value's content that does not depend on the server that wrote the value.

@@ -10,7 +10,7 @@
 //!
 //! Expiry times are milliseconds since the Unix epoch.
 
-use super::{ContentSink, HashField, RdbDialect, RdbReader, RdbValue, RdbWriter, BAD};
+use super::{BAD, ContentSink, HashField, RdbDialect, RdbReader, RdbValue, RdbWriter};
 use crate::number::parse_int;
 use crate::rdb::RdbResult;
 use bytes::Bytes;

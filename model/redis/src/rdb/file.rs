@@ -12,9 +12,9 @@
 //! Invariant (nothing-skipped): each entry that holds data becomes an [`RdbEntry`], or else the reading fails. Entries come before the
 //! checksum is known, so nobody may rely on them until [`read`] has succeeded.
 
-use super::write::{version_of, RdbOutput};
+use super::write::{RdbOutput, version_of};
 use super::{
-    checksum, kind, module, RdbDialect, RdbReader, RdbValue, RdbWriter, BAD, VALKEY_VERSION,
+    BAD, RdbDialect, RdbReader, RdbValue, RdbWriter, VALKEY_VERSION, checksum, kind, module,
 };
 use crate::error::CommandError;
 use crate::functions;
@@ -267,7 +267,7 @@ impl<'a, 't, E: From<RdbFileError>> RdbFileParser<'a, 't, E> {
                 0xF0.. => {
                     return Err(CommandError::Of(
                         "ERR it has an entry that RangeKV does not know",
-                    ))
+                    ));
                 }
                 kind => {
                     let key = reader.text()?;

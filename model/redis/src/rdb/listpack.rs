@@ -10,7 +10,7 @@
 //! Numbers are little-endian, except in the lengths within a ziplist. Redis 7 writes listpacks and intsets. Counts and
 //! totals are not needed to read the elements, and not compared with them.
 
-use super::read::{ElementBuffer, BAD};
+use super::read::{BAD, ElementBuffer};
 use crate::number::parse_int;
 use crate::rdb::RdbResult;
 use bytes::{Buf, Bytes};

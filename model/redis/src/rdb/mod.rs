@@ -32,7 +32,7 @@ mod write;
 use super::error::CommandError;
 use bytes::Bytes;
 pub(crate) use listpack::Listpack;
-pub(crate) use read::{ContentSink, RdbReader, RdbResult, RdbValue, BAD};
+pub(crate) use read::{BAD, ContentSink, RdbReader, RdbResult, RdbValue};
 pub use write::RdbDialect;
 pub(crate) use write::RdbWriter;
 

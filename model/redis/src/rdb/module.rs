@@ -9,7 +9,7 @@
 //! A dictionary is a count, and for each entry a text, a score and a payload. In encoding 2, a number follows each entry.
 //! Its strings end with a zero byte.
 
-use super::{kind, ContentSink, RdbReader, RdbValue, RdbWriter, BAD};
+use super::{BAD, ContentSink, RdbReader, RdbValue, RdbWriter, kind};
 use crate::error::CommandError;
 use crate::rdb::RdbResult;
 use bytes::Bytes;

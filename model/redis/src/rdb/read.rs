@@ -3,7 +3,7 @@
 //! A value comes in *chunks*. Each is a [`RdbValue`] with some of its elements, or of a string's bytes. A payload is one chunk.
 
 use super::input::RdbInput;
-use super::{field_ttls, listpack, lzf, module, HashField};
+use super::{HashField, field_ttls, listpack, lzf, module};
 use crate::error::CommandError;
 use crate::float;
 use crate::layout::value::ValueKind;

@@ -1,6 +1,6 @@
 //! Writes values in their plain forms: as the payload of a `DUMP`, or into a [file](super::file).
 
-use super::{checksum, field_ttls, kind, VALKEY_VERSION};
+use super::{VALKEY_VERSION, checksum, field_ttls, kind};
 use crate::float;
 use crate::number::parse_int;
 use crate::types::data_type::DUMP_BYTES_MAX;

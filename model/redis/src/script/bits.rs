@@ -1,6 +1,6 @@
 //! The library `bit`: operations on 32 bits, as in Lua BitOp (Mike Pall, 2012).
 
-use super::lua_function::{native, LuaArguments, NativeResult};
+use super::lua_function::{LuaArguments, NativeResult, native};
 use mlua::{Lua, Table};
 
 /// Operations by their names in Lua.

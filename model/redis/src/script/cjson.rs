@@ -1,9 +1,9 @@
 //! The library `cjson`, as in Lua CJSON 2.1.0 (Mark Pulford), which Redis has: the same texts, the same errors.
 
 use super::allowlist::work_on;
-use super::interpreter::{spend, work, WORK_PER_STEP};
+use super::interpreter::{WORK_PER_STEP, spend, work};
 use super::lua_function::{
-    native, reserve, type_name, LuaArguments, LuaFunctionError, NativeResult, BUILT_BYTES_MAX,
+    BUILT_BYTES_MAX, LuaArguments, LuaFunctionError, NativeResult, native, reserve, type_name,
 };
 use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 use std::cell::Cell;

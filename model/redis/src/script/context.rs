@@ -4,7 +4,7 @@ use super::messages::ScriptMessage;
 use super::publish_counts;
 use super::source::ScriptInvocation;
 use crate::acl::script_rights::{self, ScriptCaller};
-use crate::command_codec::{encode_command, RespVersion};
+use crate::command_codec::{RespVersion, encode_command};
 use crate::error::CommandError;
 use crate::layout::keys::{Database, DatabaseSet};
 use crate::number::parse_int;

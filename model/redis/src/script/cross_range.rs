@@ -1,11 +1,11 @@
 //! A script that the router runs. It stops at each command on keys, and goes on with the replies that the ranges have given.
 
 use super::context::ScriptContext;
-use super::coroutines::{on_own_stack, CoroutinePermit, ScriptYielder, COMMANDS_FEW};
+use super::coroutines::{COMMANDS_FEW, CoroutinePermit, ScriptYielder, on_own_stack};
 use super::interpreter::{self, ScriptHost, ScriptInput, ScriptOutcome};
 use super::kill::{SlowScriptGuard, SlowScriptStart};
 use super::source::asked;
-use super::{messages, KILLED, TOO_MANY};
+use super::{KILLED, TOO_MANY, messages};
 use crate::command_codec::RespVersion;
 use crate::exec::COMMANDS_MAX;
 use crate::layout::keys::Database;

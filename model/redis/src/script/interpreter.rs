@@ -5,6 +5,7 @@
 //! - A script can be ended at any instruction ([`give_up`], [`abandon`]). It ends by unwinding, which Lua may turn into an
 //!   error that the script catches. So the end is also noted. Such a script calls no further command, and its result is void.
 
+use super::ScriptSource;
 use super::allowlist;
 use super::cjson;
 use super::context::ScriptContext;
@@ -12,8 +13,7 @@ use super::convert;
 use super::coroutines::SPARES_MAX;
 use super::cross_range::STEPS_BESIDE_OTHERS;
 use super::kill::SlowScriptStart;
-use super::lua_function::{lift, native, LuaArguments};
-use super::ScriptSource;
+use super::lua_function::{LuaArguments, lift, native};
 use crate::command_codec::RespVersion;
 use crate::layout::keys::DatabaseSet;
 use crate::reply::{self, ReplyWriter};
@@ -23,7 +23,7 @@ use mlua::{
     Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table,
     Value, VmState,
 };
-use rangekv_model::eval::{give_up, is_given_up, BYTES_PER_STEP};
+use rangekv_model::eval::{BYTES_PER_STEP, give_up, is_given_up};
 use rangekv_model::memory::make;
 use rangekv_model::time_budget::{self, EvaluationTimer};
 use sha1::{Digest, Sha1};
@@ -31,7 +31,7 @@ use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ffi::CStr;
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

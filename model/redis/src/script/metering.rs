@@ -7,12 +7,12 @@
 
 #![allow(unsafe_code)]
 
-use super::allowlist::{work_on, LuaCallTimeBound};
+use super::allowlist::{LuaCallTimeBound, work_on};
 use super::interpreter::work;
 use mlua::ffi::{self, lua_State};
 use mlua::{Function, LightUserData, Lua};
-use std::ffi::{c_int, CStr};
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::ffi::{CStr, c_int};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Counts the work of a call.
 pub type CostCheck = fn(&LuaStack) -> CostCheckResult;

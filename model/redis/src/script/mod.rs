@@ -56,14 +56,14 @@ use context::ScriptContext;
 use coroutines::on_own_stack;
 pub use coroutines::{forget_all, forget_ended};
 pub use cross_range::{CrossRangeScript, RecordedReplies, ScriptProgress};
-pub use interpreter::{limit_memory, memory_max, RegisteredFunction, FLAGS};
+pub use interpreter::{FLAGS, RegisteredFunction, limit_memory, memory_max};
 use interpreter::{ScriptHost, ScriptInput, ScriptOutcome};
-pub use kill::kill;
 use kill::SlowScriptGuard;
+pub use kill::kill;
 use messages::ScriptMessage;
 use rangekv_model::eval::{EvalContext, Txn};
 use source::asked;
-pub use source::{called, calls_function, ScriptSource};
+pub use source::{ScriptSource, called, calls_function};
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const TOO_MANY: &str = "ERR a script may call 131072 commands on keys";

@@ -7,7 +7,7 @@
 //! Wrong patterns cost nothing: the interpreter refuses them.
 
 use super::allowlist::work_on;
-use super::interpreter::{work, WORK_PER_STEP};
+use super::interpreter::{WORK_PER_STEP, work};
 use super::metering::{CostCheckResult, LuaStack};
 use std::cell::Cell;
 use std::ffi::CStr;

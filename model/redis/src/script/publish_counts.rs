@@ -52,7 +52,12 @@ fn is_publish(name: &[u8]) -> bool {
 /// Whether a statement begins with the name at the end of the tokens, such as `redis.call`.
 fn is_statement(tokens: &[LuaToken<'_>]) -> bool {
     match tokens {
-        [.., LuaToken::Sign(b'.'), LuaToken::Sign(b'.'), LuaToken::Word(_)] => false,
+        [
+            ..,
+            LuaToken::Sign(b'.'),
+            LuaToken::Sign(b'.'),
+            LuaToken::Word(_),
+        ] => false,
         [table @ .., LuaToken::Sign(b'.'), LuaToken::Word(_)] => is_statement(table),
         [.., LuaToken::Word(word), LuaToken::Word(_)] => {
             !BEFORE_EXPRESSIONS.iter().any(|it| it.as_bytes() == *word)

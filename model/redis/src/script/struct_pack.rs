@@ -2,7 +2,7 @@
 
 use super::allowlist::work_on;
 use super::lua_function::{
-    native, push_result, reserve, LuaArguments, LuaFunctionError, NativeResult,
+    LuaArguments, LuaFunctionError, NativeResult, native, push_result, reserve,
 };
 use bytes::Buf;
 use mlua::{Lua, MultiValue, Table, Value};

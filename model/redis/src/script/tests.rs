@@ -178,8 +178,7 @@ fn a_script_costs_the_same_whatever_ran_before() {
 #[test]
 fn a_script_is_one_evaluation() {
     let mut keyspace = Keyspace::new();
-    let script =
-        "for i = 1, 3 do redis.call('rpush', KEYS[1], i) end redis.call('publish', 'c', 'm') \
+    let script = "for i = 1, 3 do redis.call('rpush', KEYS[1], i) end redis.call('publish', 'c', 'm') \
                   error('stop')";
     let reply = eval(&mut keyspace, &["EVAL", script, "1", "l"]);
     let (sent, reply) = messages::unwrap(reply).unwrap();
@@ -211,7 +210,7 @@ fn collections_of_one_script_have_versions_of_their_own() {
 #[test]
 fn a_script_that_takes_too_long_is_given_up_and_begins_anew() {
     use crate::command_codec::encode_command;
-    use rangekv_model::eval::{attempt, Evaluator};
+    use rangekv_model::eval::{Evaluator, attempt};
     let view = std::collections::BTreeMap::new();
     let context = EvalContext {
         now_ms: 0,

@@ -14,7 +14,7 @@ use super::action::{
 };
 use super::cross_range_plan::DestinationKey::{First, FirstAndSource, Last};
 use super::cross_range_plan::ValueTransferKind::{Copy, Move, Rename, RenameIfAbsent};
-use super::cross_range_plan::{store, CrossRangePlan};
+use super::cross_range_plan::{CrossRangePlan, store};
 use super::key_specs::KeyAccessModes::{All, FirstThen};
 use super::key_specs::MovableKeys::{
     AfterStreams, Counted, CountedPairs, DatabaseOption, KeysOption, SameInDatabase, SortOptions,
@@ -25,8 +25,8 @@ use super::key_specs::{
     READS, READS_METADATA, REMOVES, STORES, TAKES, UPDATES, UPDATES_AND_DELETES,
 };
 use super::row_builders::{
-    after_subcommand, in_range, in_router, movable, one, one_by_options, several, ALL_BUT_LAST,
-    FIRST, MANY, NONE, NOWHERE, PAIRS, TRIPLES, TWO,
+    ALL_BUT_LAST, FIRST, MANY, NONE, NOWHERE, PAIRS, TRIPLES, TWO, after_subcommand, in_range,
+    in_router, movable, one, one_by_options, several,
 };
 use super::spec::{ChannelArguments, CommandFlags, CommandGroup, CommandSpec, InScriptPolicy};
 use super::subcommands::checked;

@@ -245,11 +245,7 @@ pub(super) fn of_set(args: &[Bytes]) -> KeyUseFlags {
 
 /// How a `DELEX` uses its key.
 pub(super) fn of_delex(args: &[Bytes]) -> KeyUseFlags {
-    if compares(args, 2) {
-        DELETES
-    } else {
-        REMOVES
-    }
+    if compares(args, 2) { DELETES } else { REMOVES }
 }
 
 /// Whether `IFEQ` or one of its kin is among the arguments from this index on.

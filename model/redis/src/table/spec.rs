@@ -404,8 +404,8 @@ pub fn only_reads(args: &[Bytes]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command_codec::{encode_command, RespVersion};
     use crate::RedisModel;
+    use crate::command_codec::{RespVersion, encode_command};
     use rangekv_model::eval::Evaluator;
 
     #[test]

@@ -6,8 +6,8 @@
 //! Invariant: the rows are sorted by name, lower case.
 
 use super::action::{BroadcastCommand, ConnectionCommand, CrossNodeCommand, RouterAction};
-use super::key_specs::{KeyUseFlags, DELETES, INSERTS, READS, READS_METADATA, UPDATES};
-use super::row_builders::{in_router, Handler, NONE};
+use super::key_specs::{DELETES, INSERTS, KeyUseFlags, READS, READS_METADATA, UPDATES};
+use super::row_builders::{Handler, NONE, in_router};
 use super::spec::{self, CommandFlags, CommandGroup, CommandSpec};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;

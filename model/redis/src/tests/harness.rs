@@ -1,7 +1,7 @@
 //! A range for tests: a map in memory, and a clock that the test sets.
 
 use crate::call::CommandCall;
-use crate::command_codec::{encode_command, RespVersion};
+use crate::command_codec::{RespVersion, encode_command};
 use crate::layout::collection::Collection;
 use crate::layout::{keys, value};
 use bytes::Bytes;
@@ -97,10 +97,12 @@ impl Keyspace {
         self.cleared += cleared.len();
         for (start, end) in cleared {
             assert!(start < end && writes.is_empty(), "{start:?} {end:?}");
-            assert!(!self
-                .held
-                .iter()
-                .any(|lock_key| start <= *lock_key && *lock_key < end));
+            assert!(
+                !self
+                    .held
+                    .iter()
+                    .any(|lock_key| start <= *lock_key && *lock_key < end)
+            );
             let inside = self.records.range(start..end).map(|(key, _)| key.clone());
             for key in inside.collect::<Vec<_>>() {
                 self.records.remove(&key);

@@ -4,7 +4,7 @@ use crate::error::CommandError;
 use crate::harness::Keyspace;
 use crate::internal::InternalCommand;
 use bytes::Bytes;
-use rangekv_model::memory::{briefly, guarded, EvaluationMemory, MemoryCheck};
+use rangekv_model::memory::{EvaluationMemory, MemoryCheck, briefly, guarded};
 use std::sync::Arc;
 
 const MB: u64 = 1_000_000;
@@ -39,10 +39,16 @@ fn a_command_that_makes_much_is_given_up_and_writes_nothing() {
         "GETRANGE sparse 0 -1".into(),
         "MGET sparse".into(),
         "DUMP sparse".into(),
-        script("local v = string.rep('x', 1e5) for i = 1, 400 do redis.call('RPUSH', KEYS[1], v) end"),
-        script("local v = string.rep('x', 1e5) for i = 1, 400 do redis.call('PUBLISH', 'c', v) end"),
+        script(
+            "local v = string.rep('x', 1e5) for i = 1, 400 do redis.call('RPUSH', KEYS[1], v) end",
+        ),
+        script(
+            "local v = string.rep('x', 1e5) for i = 1, 400 do redis.call('PUBLISH', 'c', v) end",
+        ),
         script("local t, v = {}, string.rep('x', 1e5) for i = 1, 400 do t[i] = v end return t"),
-        script("local t, v = {}, string.rep('x', 1e5) for i = 1, 400 do t[i] = v end return #cjson.encode(t)"),
+        script(
+            "local t, v = {}, string.rep('x', 1e5) for i = 1, 400 do t[i] = v end return #cjson.encode(t)",
+        ),
         script("local t = {} for i = 1, 1e6 do t[i] = {i} end"),
     ] {
         let shown = &line[..line.len().min(90)];

@@ -1,7 +1,7 @@
 //! The commands that the types of [`Collection`] share, and their parts of [`data_type`](super::data_type). These types are hashes,
 //! lists, sets, sorted sets and suggestions.
 
-use super::data_type::{ElementOwnership, GarbageVerdict, TypeResult, BAD_CONTENT};
+use super::data_type::{BAD_CONTENT, ElementOwnership, GarbageVerdict, TypeResult};
 use super::{hash, list, set, suggestions, zset};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;

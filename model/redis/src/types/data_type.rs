@@ -16,7 +16,7 @@ use crate::layout::keys;
 use crate::layout::meta::{CollectionMeta, NO_VERSION};
 use crate::layout::strings::{self, LargeStringMeta, StoredString};
 use crate::layout::value::{ValueKind, ValueRecord};
-use crate::rdb::{module, RdbValue, RdbWriter};
+use crate::rdb::{RdbValue, RdbWriter, module};
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 use std::ops::ControlFlow;

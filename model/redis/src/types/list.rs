@@ -16,7 +16,7 @@ use crate::layout::meta::ObjectEncoding;
 use crate::layout::position::{self, ListEnd, PositionedElement};
 use crate::layout::value::ValueKind;
 use crate::number::{integer, integer_within, positive, range_within};
-use crate::rdb::{kind, RdbWriter};
+use crate::rdb::{RdbWriter, kind};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;

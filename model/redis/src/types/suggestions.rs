@@ -9,14 +9,14 @@
 //!
 //! Invariant: the lower case is valid UTF-8, which has no `FF`. So the completions of a prefix are one span of records.
 
-use super::data_type::{TypeResult, BAD_CONTENT};
+use super::data_type::{BAD_CONTENT, TypeResult};
 use crate::call::{CommandCall, CommandResult};
-use crate::error::{printable, CommandError};
+use crate::error::{CommandError, printable};
 use crate::layout::collection::Collection;
 use crate::layout::keys::SUGGESTIONS;
 use crate::layout::value::ValueKind;
 use crate::number::integer_within;
-use crate::rdb::{module, RdbWriter};
+use crate::rdb::{RdbWriter, module};
 use crate::reply::{self, ReplyWriter};
 use crate::{continue_if, float};
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 //!
 //! Two faults of Redis 8.8 are kept out: it takes `NX` behind `IFEQ`, and answers twice to `GET` with a malformed digest.
 
-use super::{argument, Rng};
+use super::{Rng, argument};
 use bytes::Bytes;
 
 const VALUES: &[&str] = &["v", "v", "", "12", "1.5"];

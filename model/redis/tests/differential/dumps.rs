@@ -1,8 +1,8 @@
 //! Redis restores what the model has dumped, and the other way round.
 
 use super::server::{self, Server};
-use super::{compare_what_is_left, reply, sequence, sequence_of_streams};
 use super::{Command, Model, Setting};
+use super::{compare_what_is_left, reply, sequence, sequence_of_streams};
 use bytes::Bytes;
 
 /// Runs the sequence of a seed on the server, and moves all values to the model and back.

@@ -2,8 +2,8 @@
 //! the model has noted.
 
 use super::{
-    differs_by_version, is_mended, is_stale_error, reply, sequence, sequence_of_fields,
-    sequence_of_streams, server, show, Command, Model, Server, Setting,
+    Command, Model, Server, Setting, differs_by_version, is_mended, is_stale_error, reply,
+    sequence, sequence_of_fields, sequence_of_streams, server, show,
 };
 use bytes::Bytes;
 use rangekv_model_redis::events::{self, EventClasses};

@@ -92,11 +92,7 @@ pub fn command(rng: &mut Rng) -> Vec<Bytes> {
         rest = &rest[1..];
         let mut index = |times: usize| {
             let place = (place(rng) * times + rng.below(times)) as i64;
-            if rng.one_in(3) {
-                -place
-            } else {
-                place
-            }
+            if rng.one_in(3) { -place } else { place }
         };
         words.push(match kind {
             '=' => {

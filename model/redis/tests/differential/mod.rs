@@ -69,12 +69,12 @@ use compare::{
 };
 use grammar::Rng;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::RedisModel;
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::layout::{keys, value};
 use rangekv_model_redis::table::spec;
-use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
 use rangekv_testing::skip;
 use server::Server;

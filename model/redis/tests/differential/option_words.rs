@@ -1,8 +1,8 @@
 //! Write commands whose keys, fields, members and values are the words of options. Only a command's position for options
 //! makes a word an option, so these words must not change its events.
 
-use super::grammar::Rng;
 use super::Command;
+use super::grammar::Rng;
 
 const COMMANDS: usize = 100;
 

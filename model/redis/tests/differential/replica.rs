@@ -2,8 +2,8 @@
 
 use super::compare::NEW_FIELDS;
 use super::server::Server;
-use super::{compare_what_is_left, reply, sequence, sequence_of_fields, sequence_of_streams, show};
 use super::{Command, Model, Setting};
+use super::{compare_what_is_left, reply, sequence, sequence_of_fields, sequence_of_streams, show};
 use bytes::Bytes;
 use rangekv_model_redis::types::stream::replication_forms;
 

@@ -1,7 +1,7 @@
 //! The expressions of `APPLY` and `FILTER`. An operation on a missing value gives a null, and a comparison with one is false.
 
 use super::functions::{self, ApplyFunction};
-use crate::args::{float, quoted, Result};
+use crate::args::{Result, float, quoted};
 use crate::guard;
 use crate::tokenizer::{unescape, word_bytes};
 use crate::value::{ResultRow, ResultValue};

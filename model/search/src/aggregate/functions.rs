@@ -1,6 +1,6 @@
 //! The functions of expressions. Times are seconds since the Unix epoch, in UTC.
 
-use crate::args::{quoted, Result};
+use crate::args::{Result, quoted};
 use crate::document::{is_place, metres, place};
 use crate::guard;
 use crate::tokenizer::lower;

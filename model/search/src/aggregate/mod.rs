@@ -5,7 +5,7 @@ mod functions;
 pub(crate) mod pipeline;
 mod reducers;
 
-use crate::args::{quoted, upper, ArgParser, Result};
+use crate::args::{ArgParser, Result, quoted, upper};
 use crate::guard;
 use crate::plan::{not_loaded, property};
 use bytes::Bytes;
@@ -138,7 +138,7 @@ impl SortAndLimit {
                     return Err(format!(
                         "ERR SORTBY takes names with @, each perhaps with ASC or DESC, and not {}",
                         quoted(word)
-                    ))
+                    ));
                 }
             }
         }

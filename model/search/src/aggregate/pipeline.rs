@@ -117,7 +117,7 @@ impl PipelineStage<'_> {
                 return Ok(Some(row));
             }
             AggregateStep::Filter(expression) => {
-                return Ok(expression.evaluate(&row)?.is_true().then_some(row))
+                return Ok(expression.evaluate(&row)?.is_true().then_some(row));
             }
             AggregateStep::Arrange(it) if it.keys.is_empty() => {
                 let is_shown = (it.offset..it.end()).contains(&(self.seen - 1));

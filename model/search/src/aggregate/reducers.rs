@@ -1,6 +1,6 @@
 //! The functions of `REDUCE`.
 
-use crate::args::{number, quoted, upper, ArgParser, Result};
+use crate::args::{ArgParser, Result, number, quoted, upper};
 use crate::guard;
 use crate::plan::property;
 use crate::value::{ResultRow, ResultValue, ResultValue::Null};
@@ -114,10 +114,10 @@ impl Reducer {
             (ReducerKind::Count, _) => state.count += 1,
             (ReducerKind::CountDistinct | ReducerKind::ToList | ReducerKind::Sample(_), Null) => {}
             (ReducerKind::ToList, ResultValue::List(values)) => {
-                return values.iter().map(|it| state.add_distinct(it)).sum()
+                return values.iter().map(|it| state.add_distinct(it)).sum();
             }
             (ReducerKind::CountDistinct | ReducerKind::ToList, _) => {
-                return state.add_distinct(value)
+                return state.add_distinct(value);
             }
             (ReducerKind::First(order), _) => {
                 let (rank, is_descending) = match order {
@@ -152,7 +152,7 @@ impl Reducer {
             (function, _) => {
                 return value
                     .number()
-                    .map_or(0, |it| state.add_number(function, it))
+                    .map_or(0, |it| state.add_number(function, it));
             }
         }
         0

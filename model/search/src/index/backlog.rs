@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model::journal::{lock_key_bytes, JournalChanges, WrittenKeysJournal};
+use rangekv_model::journal::{JournalChanges, WrittenKeysJournal, lock_key_bytes};
 use std::ops::{AddAssign, Deref};
 
 /// The work that writes have left to some shards. Bytes are those of keys in journals.

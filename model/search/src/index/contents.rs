@@ -12,8 +12,8 @@ use crate::guard;
 use crate::schema::Schema;
 use bytes::Bytes;
 use rangekv_model::journal::Bounds;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The documents of one new segment should have at most so many [bytes](Document::bytes).
 pub(crate) const BATCH_BYTES: usize = 4 << 20;

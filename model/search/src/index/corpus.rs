@@ -5,9 +5,9 @@
 //! They become segments that last for one visit, as do all documents of a range without a shard (one-evaluator).
 
 use super::bitset::Bitset;
-use super::contents::{LiveSegment, BATCH_BYTES};
+use super::contents::{BATCH_BYTES, LiveSegment};
 use super::segment::IndexSegment;
-use super::shard::{be_slow, ShardSnapshot};
+use super::shard::{ShardSnapshot, be_slow};
 use super::storage::SegmentStorage;
 use super::{IndexDefinition, StoreIndexes};
 use crate::args::Result;

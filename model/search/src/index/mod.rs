@@ -23,12 +23,12 @@ use rangekv_model::eval::Txn;
 use rangekv_model::journal::{Bounds, JournalSource};
 use rangekv_model_redis::documents::KeyPrefixes;
 use rangekv_model_redis::layout::keys::{self, Database};
-use shard::{be_slow, IndexShard, ShardSnapshot};
+use shard::{IndexShard, ShardSnapshot, be_slow};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use storage::SegmentStorage;
 
 pub use backlog::IndexBacklog;

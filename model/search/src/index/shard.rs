@@ -10,7 +10,7 @@
 //! - Nobody waits for a shard's lock while holding another's.
 
 use super::backlog::{IndexBacklog, MeteredJournal};
-use super::contents::{MergeKind, ShardContents, BATCH_BYTES};
+use super::contents::{BATCH_BYTES, MergeKind, ShardContents};
 use super::{IndexDefinition, StoreIndexes};
 use crate::args::Result;
 use crate::document::Document;
@@ -19,7 +19,7 @@ use crate::source_document::DocumentReader;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rangekv_model::eval::{Txn, View};
-use rangekv_model::journal::{lock_key_bytes, Bounds, JournalFilter};
+use rangekv_model::journal::{Bounds, JournalFilter, lock_key_bytes};
 use rangekv_model::{memory, time_budget};
 use rangekv_model_redis::documents::KeyPrefixes;
 use std::cmp::Reverse;

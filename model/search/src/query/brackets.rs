@@ -1,11 +1,11 @@
 //! Reads the parts of a query in braces and brackets: tags, ranges, circles, vectors and attributes.
 
-use super::parse::{charge, QueryParser};
+use super::parse::{QueryParser, charge};
 use super::{KnnClause, QueryNode, QueryVector};
-use crate::args::{float, number, quoted, upper, Result};
+use crate::args::{Result, float, number, quoted, upper};
 use crate::document::is_place;
 use crate::schema::FieldKind;
-use crate::tokenizer::{lower, unescape, word_bytes, TermPattern};
+use crate::tokenizer::{TermPattern, lower, unescape, word_bytes};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -266,7 +266,7 @@ impl<'a> QueryParser<'a> {
             _ => {
                 return Err(
                     self.error("it should be [KNN count @field $vector] with pairs of options")
-                )
+                );
             }
         };
         let count = number(&self.resolved(count)?, "KNN")?;

@@ -171,7 +171,7 @@ impl<'a> ExplainPrinter<'a> {
         let (first, last) = match node {
             QueryNode::Term(term) => return Some(of(term)),
             QueryNode::Not(it) | QueryNode::Optional(it) | QueryNode::Weighted(_, it) => {
-                return self.fields(it)
+                return self.fields(it);
             }
             QueryNode::And(all) | QueryNode::Or(all) | QueryNode::Near { children: all, .. } => {
                 match &all[..] {

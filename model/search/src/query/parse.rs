@@ -20,10 +20,10 @@
 //! 6. `~`, which reaches up to the next `~` behind a blank.
 
 use super::{Query, QueryNode, QueryParseOptions, Term};
-use crate::args::{number, quoted, unsupported, Result};
+use crate::args::{Result, number, quoted, unsupported};
 use crate::guard::{self, look_up, spend};
 use crate::schema::{FieldKind, Schema};
-use crate::tokenizer::{self, lower, unescape, word_bytes, TermPattern};
+use crate::tokenizer::{self, TermPattern, lower, unescape, word_bytes};
 use bytes::Bytes;
 use rangekv_model::memory::make;
 use std::sync::Arc;
@@ -168,10 +168,10 @@ impl<'a> QueryParser<'a> {
                 [b'=', b'>', ..] => return Some(b'='),
                 [b'$', name @ ..] if is_word(name) => return Some(b'$'),
                 [b'\'', rest @ ..] if self.may_quote() && rest.contains(&b'\'') => {
-                    return Some(b'\'')
+                    return Some(b'\'');
                 }
                 [byte, ..] if is_word(self.rest) || b"()[]{}|@*%\"~-:".contains(byte) => {
-                    return Some(*byte)
+                    return Some(*byte);
                 }
                 [_, rest @ ..] => self.rest = rest,
                 [] => return None,

@@ -1,6 +1,6 @@
 //! How well a document matches one word of a query.
 
-use crate::args::{quoted, unsupported, upper, Result};
+use crate::args::{Result, quoted, unsupported, upper};
 use crate::wire::Statistics;
 
 /// The constants of BM25 (Robertson and Zaragoza, 2009), as Redis has them.

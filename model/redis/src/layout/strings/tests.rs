@@ -1,13 +1,13 @@
 //! Tests of strings in chunks.
 
 use super::*;
-use crate::harness::Keyspace;
-use crate::internal::gc::GcPageResult;
-use crate::internal::InternalCommand;
-use crate::layout::keys::Database;
 use crate::RedisModel;
+use crate::harness::Keyspace;
+use crate::internal::InternalCommand;
+use crate::internal::gc::GcPageResult;
+use crate::layout::keys::Database;
 use proptest::prelude::*;
-use rangekv_model::eval::{attempt, Evaluator};
+use rangekv_model::eval::{Evaluator, attempt};
 
 const CHUNK: usize = CHUNK_BYTES;
 

@@ -128,7 +128,9 @@ fn a_script_that_catches_its_end_is_void_all_the_same() {
         assert!(keyspace.records.is_empty(), "{catcher}");
 
         // The router must hear of the first command that has no reply.
-        let script = format!("local function f() redis.call('get', 'first') end {catcher} redis.call('get', 'second')");
+        let script = format!(
+            "local function f() redis.call('get', 'first') end {catcher} redis.call('get', 'second')"
+        );
         let args = ["EVAL".into(), script, "0".into()].map(Bytes::from);
         let progress =
             CrossRangeScript::new(RespVersion::Resp2, Database::new(0), args.to_vec(), 0, 0)

@@ -8,10 +8,10 @@ use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::value::ValueRecord;
 use crate::number::integer;
-use crate::rdb::{self, field_ttls, RdbDialect, RdbValue, RdbWriter};
+use crate::rdb::{self, RdbDialect, RdbValue, RdbWriter, field_ttls};
 use crate::reply;
 use crate::types::arguments::unsigned;
-use crate::types::data_type::{self, StoredValue, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
+use crate::types::data_type::{self, DUMP_BYTES_MAX, DUMP_TOO_LARGE, StoredValue};
 use bytes::Bytes;
 
 /// For so many bytes, the checksum takes as long as a step.

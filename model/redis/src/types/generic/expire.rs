@@ -5,7 +5,7 @@
 //! after every change of leader. Setting an expiry that has already passed deletes the key at once.
 
 use crate::call::{CommandCall, CommandResult};
-use crate::error::{printable, CommandError};
+use crate::error::{CommandError, printable};
 use crate::events::EventClasses;
 use crate::layout::value::ValueRecord;
 use crate::number::integer;

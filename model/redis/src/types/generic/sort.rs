@@ -19,7 +19,7 @@ use crate::reply;
 use crate::types::{list, zset};
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use rangekv_model::memory::{make, RECORD_BYTES};
+use rangekv_model::memory::{RECORD_BYTES, make};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

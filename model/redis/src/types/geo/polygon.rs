@@ -81,7 +81,10 @@ mod tests {
             ("BYPOLYGON 4 170 -5 -170 -5 -170 5 170 5", "*0 "),
             ("BYPOLYGON 2 0 0 5 0", few),
             ("BYPOLYGON 4 0 0 5 0 2 4", few),
-            ("BYPOLYGON x 0 0 5 0 2 4", "-ERR invalid number of vertices "),
+            (
+                "BYPOLYGON x 0 0 5 0 2 4",
+                "-ERR invalid number of vertices ",
+            ),
             ("FROMLONLAT 1 1 BYPOLYGON 3 0 0 5 0 2 4", syntax),
             ("BYPOLYGON 3 0 0 5 0 2 4 FROMMEMBER a", syntax),
             ("BYPOLYGON 3 0 0 5 0 2 4 BYRADIUS 1 m", syntax),

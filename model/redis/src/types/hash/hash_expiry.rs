@@ -14,7 +14,7 @@
 
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
-use crate::error::{printable, CommandError};
+use crate::error::{CommandError, printable};
 use crate::events::EventClasses;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, DUE, EXPIRIES};
@@ -23,7 +23,7 @@ use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
 use crate::types::arguments::{bounded, unsigned};
-use crate::types::generic::expire::{moment_ms, ExpireConditions, ExpiryOrigin, ExpiryUnit};
+use crate::types::generic::expire::{ExpireConditions, ExpiryOrigin, ExpiryUnit, moment_ms};
 use crate::types::hash::{self, open};
 use crate::types::string::set_options::expiry_option;
 use bytes::Bytes;
@@ -522,9 +522,11 @@ mod tests {
         for passed in [1, 400, 999] {
             keyspace.now_ms = 1_000_000 + passed;
             assert_eq!(keyspace.run("HLEN h"), format!(":{} ", 1000 - passed));
-            assert!(keyspace
-                .run("HGETALL h")
-                .starts_with(&format!("*{} ", 2 * (1000 - passed))));
+            assert!(
+                keyspace
+                    .run("HGETALL h")
+                    .starts_with(&format!("*{} ", 2 * (1000 - passed)))
+            );
         }
         // Metadata, the field, and two records about its expiry.
         assert_eq!(keyspace.records.len(), 4);

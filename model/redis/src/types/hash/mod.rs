@@ -5,7 +5,7 @@
 
 pub(crate) mod hash_expiry;
 
-use super::data_type::{TypeResult, BAD_CONTENT};
+use super::data_type::{BAD_CONTENT, TypeResult};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
@@ -13,8 +13,8 @@ use crate::layout::collection::Collection;
 use crate::layout::value::ValueKind;
 use crate::long_double::LongDouble;
 use crate::number::{integer, parse_int};
-use crate::rdb::{field_ttls, kind, HashField, RdbWriter};
-use crate::reply::{self, push_int, ReplyWriter};
+use crate::rdb::{HashField, RdbWriter, field_ttls, kind};
+use crate::reply::{self, ReplyWriter, push_int};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;

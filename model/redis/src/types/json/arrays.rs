@@ -4,7 +4,7 @@ use super::output::JsonWriter;
 use super::parse_text::ParsedJson;
 use super::update::{update, update_if};
 use super::work_limit::JsonWorkBudget;
-use super::{path_at, Json};
+use super::{Json, path_at};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::number::integer;

@@ -1,7 +1,7 @@
 //! Compares values, for filters and for `JSON.ARRINDEX`.
 
-use super::work_limit::JsonWorkBudget;
 use super::Json;
+use super::work_limit::JsonWorkBudget;
 use crate::types::data_type::TypeResult;
 use std::cmp::Ordering;
 
@@ -30,7 +30,7 @@ pub(super) fn order(
                     None
                 }
                 _ => left.as_f64().partial_cmp(&right.as_f64()),
-            })
+            });
         }
         (Json::String(left), Json::String(right)) => {
             work.charge_text(left.len().min(right.len()))?;

@@ -6,8 +6,8 @@
 //! Invariant: a walk looks at the children of an array or object before it changes that container. So no value has moved when
 //! its address is looked up. The caller must not move the document between the selection and the walk.
 
-use super::work_limit::JsonWorkBudget;
 use super::Json;
+use super::work_limit::JsonWorkBudget;
 use crate::types::data_type::TypeResult;
 use rangekv_model::memory::make;
 

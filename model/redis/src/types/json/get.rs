@@ -52,7 +52,7 @@ pub(crate) fn mget(call: &mut CommandCall) -> CommandResult {
         };
         match text {
             Some(text) if reply.written() + text.len() > reply::BYTES_MAX => {
-                return Err(REPLY_TOO_LARGE)
+                return Err(REPLY_TOO_LARGE);
             }
             Some(text) => reply.bulk(&text),
             None => reply.nil(),

@@ -7,7 +7,7 @@ use super::compare::{self, NumberEquality};
 use super::output::{JsonWriter, REPLY_TOO_LARGE};
 use super::parse_text::ParsedJson;
 use super::work_limit::JsonWorkBudget;
-use super::{path_at, type_name, wrong_type, Json, JsonPath, NO_KEY};
+use super::{Json, JsonPath, NO_KEY, path_at, type_name, wrong_type};
 use crate::call::{CommandCall, CommandResult};
 use crate::command_codec::RespVersion;
 use crate::number::integer;

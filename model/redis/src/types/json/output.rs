@@ -1,7 +1,7 @@
 //! Writes JSON text, compact or with the white space that `JSON.GET` asks for. serde_json writes the scalars.
 
 use super::work_limit::JsonWorkBudget;
-use super::{Json, DEPTH_MAX, DOCUMENT_BYTES_MAX, TOO_DEEP, TOO_LARGE, VALUES_MAX};
+use super::{DEPTH_MAX, DOCUMENT_BYTES_MAX, Json, TOO_DEEP, TOO_LARGE, VALUES_MAX};
 use crate::error::CommandError;
 use crate::reply;
 use crate::types::data_type::TypeResult;

@@ -5,8 +5,8 @@
 
 use super::precision::FloatPrecision;
 use super::work_limit::JsonWorkBudget;
-use super::{Json, DOCUMENT_BYTES_MAX, TOO_LARGE, VALUES_MAX};
-use crate::error::{printable, CommandError};
+use super::{DOCUMENT_BYTES_MAX, Json, TOO_LARGE, VALUES_MAX};
+use crate::error::{CommandError, printable};
 use crate::types::data_type::TypeResult;
 use rangekv_model::memory::make;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};

@@ -2,8 +2,8 @@
 //!
 //! Redis stores such arrays in that type. Here they stay text, with the fewest digits that name each rounded number.
 
-use super::work_limit::JsonWorkBudget;
 use super::Json;
+use super::work_limit::JsonWorkBudget;
 use crate::error::CommandError;
 use crate::types::data_type::TypeResult;
 

@@ -4,7 +4,7 @@ use super::inspect::write_resp;
 use super::parse_text::ParsedJson;
 use super::update::{update, update_if};
 use super::work_limit::JsonWorkBudget;
-use super::{path_at, wrong_type, Json};
+use super::{Json, path_at, wrong_type};
 use crate::call::{CommandCall, CommandResult};
 use crate::command_codec::RespVersion;
 use crate::error::CommandError;

@@ -8,7 +8,7 @@ use super::output::JsonWriter;
 use super::parse_text::ParsedJson;
 use super::precision::FloatPrecision;
 use super::work_limit::JsonWorkBudget;
-use super::{path_at, Json, JsonPath, NO_KEY};
+use super::{Json, JsonPath, NO_KEY, path_at};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
@@ -169,15 +169,15 @@ fn written(
 ) -> TypeResult<Option<Vec<u8>>> {
     let mut document = match (old, path.is_root(), mode) {
         (None, _, JsonSetMode::IfPresent) | (Some(_), true, JsonSetMode::IfAbsent) => {
-            return Ok(None)
+            return Ok(None);
         }
         (None, false, _) => {
             return Err(CommandError::Of(
                 "ERR new objects must be created at the root",
-            ))
+            ));
         }
         (None, true, _) | (Some(_), true, JsonSetMode::Always | JsonSetMode::IfPresent) => {
-            return JsonWriter::document(work, &value.json).map(Some)
+            return JsonWriter::document(work, &value.json).map(Some);
         }
         (Some(old), ..) => ParsedJson::read(work, old)?.json,
     };

@@ -1,15 +1,15 @@
 //! The replies of the commands. Expected values follow Redis's documentation, and what its clients' tests expect.
 
 use super::*;
-use crate::command_codec::{encode_command, RespVersion};
+use crate::RedisModel;
+use crate::command_codec::{RespVersion, encode_command};
 use crate::harness::Keyspace;
 use crate::internal::InternalCommand;
 use crate::layout::keys::Database;
 use crate::rdb::digest::ValueDigest;
 use crate::rdb::file::{self, ExportSelection, RdbEntry, RdbFileError};
 use crate::rdb::{RdbDialect, RdbWriter};
-use crate::RedisModel;
-use rangekv_model::eval::{attempt, EvalContext, Evaluator, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, attempt};
 
 fn run(keyspace: &mut Keyspace, args: &[&str]) -> String {
     let args: Vec<Bytes> = args.iter().map(|it| it.to_string().into()).collect();
@@ -271,7 +271,9 @@ fn files_have_documents_and_data_of_modules() {
         file::write(&selection, Box::new(std::io::sink())).map_err(|it| it.to_string())
     };
     assert_eq!(write(RdbDialect::Redis8_8).unwrap().keys, 1);
-    assert!(write(RdbDialect::Redis7_4)
-        .unwrap_err()
-        .contains("needs Redis 8"));
+    assert!(
+        write(RdbDialect::Redis7_4)
+            .unwrap_err()
+            .contains("needs Redis 8")
+    );
 }

@@ -14,7 +14,7 @@ use crate::layout::meta::ObjectEncoding;
 use crate::layout::value::ValueKind;
 use crate::number::{integer_within, parse_int, positive};
 use crate::random::{self, Random};
-use crate::rdb::{kind, RdbWriter};
+use crate::rdb::{RdbWriter, kind};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;

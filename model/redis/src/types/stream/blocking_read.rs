@@ -14,7 +14,7 @@
 //! one group, each write wakes one. Readers without a group are all woken.
 
 use super::read::XreadArgs;
-use super::read_group::{no_group_to_read, XreadgroupStart};
+use super::read_group::{XreadgroupStart, no_group_to_read};
 use super::{RedisStream, StreamId};
 use crate::blocking;
 use crate::call::{CommandCall, CommandResult};
@@ -115,7 +115,7 @@ pub fn delivery_error(args: &[Bytes], key: usize, count: usize, found: &[u8]) ->
     let error = match ReplyCategory::of(found) {
         ReplyCategory::NoGroup => no_group_to_read(&args[key], &group_of(args)),
         ReplyCategory::WrongType | ReplyCategory::Failed => {
-            return Some(Bytes::copy_from_slice(found))
+            return Some(Bytes::copy_from_slice(found));
         }
         ReplyCategory::Nothing | ReplyCategory::Value => {
             XreadgroupStart::parse(&args[key + count]).err()?

@@ -3,10 +3,10 @@
 //! Consumer groups refer to the entries that are pending in them. An entry can be removed and stay pending (`KEEPREF`), it
 //! can be removed from all groups as well (`DELREF`), or it is removed only when no group needs it any more (`ACKED`).
 
+use super::RedisStream;
 use super::group::ConsumerGroup;
 use super::id::StreamId;
 use super::write::delete;
-use super::RedisStream;
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;

@@ -31,13 +31,13 @@ use super::id::ID_BYTES;
 use super::nack::released;
 use super::producers::RdbProducers;
 use super::write::NODE_ENTRIES;
-use super::{entry_record, fields, RedisStream, StreamId};
+use super::{RedisStream, StreamId, entry_record, fields};
 use crate::call::CommandCall;
 use crate::continue_if;
 use crate::number::parse_int;
 use crate::rdb::digest::ValueDigest;
 use crate::rdb::{
-    ContentSink, Listpack, RdbDialect, RdbReader, RdbResult, RdbValue, RdbWriter, BAD,
+    BAD, ContentSink, Listpack, RdbDialect, RdbReader, RdbResult, RdbValue, RdbWriter,
 };
 use bytes::Bytes;
 use rangekv_model::eval::View;

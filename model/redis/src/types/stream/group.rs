@@ -22,10 +22,10 @@
 //! - No command on a group but `XGROUP`, and an `XREADGROUP` that leaves entries behind, writes the stream's metadata record. Requests that
 //!   wait for entries are woken by writes of that record.
 
-use super::id::{StreamId, ID_BYTES};
 use super::RedisStream;
+use super::id::{ID_BYTES, StreamId};
 use crate::call::{CommandCall, CommandResult};
-use crate::error::{printable, CommandError};
+use crate::error::{CommandError, printable};
 use crate::events::EventClasses;
 use crate::layout::keys;
 use crate::number::integer;
@@ -598,7 +598,7 @@ pub(crate) fn xgroup(call: &mut CommandCall) -> CommandResult {
             return Err(CommandError::Of(
                 "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
                  MKSTREAM option to create an empty stream automatically.",
-            ))
+            ));
         }
     };
     // No group has read more entries than the stream has had.

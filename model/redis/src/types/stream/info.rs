@@ -2,10 +2,10 @@
 //!
 //! The numbers of keys and nodes of a radix tree are those that Redis would have for small entries.
 
-use super::group::{no_such_group, Consumer, ConsumerGroup};
+use super::group::{Consumer, ConsumerGroup, no_such_group};
 use super::read::StreamReplyEntries;
 use super::write::NODE_ENTRIES;
-use super::{limit_of, reply_entry, RedisStream, StreamId};
+use super::{RedisStream, StreamId, limit_of, reply_entry};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::number::integer;

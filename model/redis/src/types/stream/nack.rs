@@ -5,12 +5,12 @@
 //! `CLAIM` takes released entries in the order of their release, and then the others, the longest idle first. Pending entries
 //! are not stored in that order, so it reads all of them.
 
-use super::group::{ConsumerGroup, PendingEntry, DELIVERIES_MAX};
+use super::group::{ConsumerGroup, DELIVERIES_MAX, PendingEntry};
 use super::pending::open;
 use super::read::StreamReplyEntries;
 use super::{RedisStream, StreamId};
 use crate::call::{CommandCall, CommandResult};
-use crate::error::{printable, CommandError};
+use crate::error::{CommandError, printable};
 use crate::reply;
 use crate::types::arguments::{bounded, unsigned};
 use bytes::Bytes;

@@ -1,12 +1,12 @@
 //! `XPENDING XCLAIM XAUTOCLAIM`: entries that were delivered and not acknowledged.
 
-use super::group::{no_group, ConsumerGroup, PendingEntry, PendingOwner, DELIVERIES_MAX};
+use super::group::{ConsumerGroup, DELIVERIES_MAX, PendingEntry, PendingOwner, no_group};
 use super::read::StreamReplyEntries;
 use super::read_group::see;
 use super::{RedisStream, StreamId};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
-use crate::error::{printable, CommandError};
+use crate::error::{CommandError, printable};
 use crate::number::{integer, parse_int};
 use crate::reply::ReplyWriter;
 use crate::types::arguments::bounded;

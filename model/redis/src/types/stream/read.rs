@@ -1,6 +1,6 @@
 //! `XLEN XRANGE XREVRANGE XREAD`, and the arguments that `XREAD` and `XREADGROUP` share.
 
-use super::{fields, limit_of, reply_entry, RedisStream, StreamId};
+use super::{RedisStream, StreamId, fields, limit_of, reply_entry};
 use crate::call::{CommandCall, CommandResult};
 use crate::command_codec::RespVersion;
 use crate::continue_if;
@@ -237,13 +237,15 @@ pub(crate) fn xread(call: &mut CommandCall) -> CommandResult {
         let after = match &call.args[index + count][..] {
             b"$" => stream.as_ref().map_or(StreamId::ZERO, |stream| stream.last),
             b"+" => {
-                let last = stream.as_ref().and_then(|s| s.nearest(&*call.txn, StreamId::MAX, true));
+                let last = stream
+                    .as_ref()
+                    .and_then(|s| s.nearest(&*call.txn, StreamId::MAX, true));
                 last.and_then(StreamId::previous).unwrap_or(StreamId::ZERO)
             }
             b">" => {
                 return Err(CommandError::Of(
                     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
-                ))
+                ));
             }
             text => StreamId::parse(text, 0)?,
         };

@@ -4,11 +4,11 @@
 //! own pending entries after it.
 
 use super::group::{ConsumerGroup, PendingEntry, PendingOwner};
-use super::read::{reply_streams, StreamReplyEntries, XreadArgs};
-use super::{nack, RedisStream, StreamId};
+use super::read::{StreamReplyEntries, XreadArgs, reply_streams};
+use super::{RedisStream, StreamId, nack};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
-use crate::error::{printable, CommandError};
+use crate::error::{CommandError, printable};
 use crate::events::EventClasses;
 use crate::reply;
 use bytes::Bytes;

@@ -9,7 +9,7 @@
 use super::delete_refs::{PendingRefPolicy, ReferencingGroups};
 use super::id::{StreamId, XaddId};
 use super::producers::{IdempotentId, StreamProducer};
-use super::{entry_record, RedisStream};
+use super::{RedisStream, entry_record};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;

@@ -2,7 +2,7 @@
 //!
 //! Edits keep the key's expiry.
 
-use super::{check_answer, STRING_BYTES_MAX};
+use super::{STRING_BYTES_MAX, check_answer};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;

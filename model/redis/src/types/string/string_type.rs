@@ -3,10 +3,10 @@
 
 use crate::continue_if;
 use crate::layout::keys;
-use crate::layout::strings::{LargeStringMeta, StoredString, CHUNK_BYTES, SUB_KEY_BYTES};
-use crate::layout::value::{ValueRecord, RAW, TEXT};
+use crate::layout::strings::{CHUNK_BYTES, LargeStringMeta, SUB_KEY_BYTES, StoredString};
+use crate::layout::value::{RAW, TEXT, ValueRecord};
 use crate::number::parse_int;
-use crate::rdb::{kind, RdbWriter};
+use crate::rdb::{RdbWriter, kind};
 use crate::types::data_type::{ElementOwnership, GarbageVerdict};
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};

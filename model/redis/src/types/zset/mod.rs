@@ -15,7 +15,7 @@ pub(crate) mod zset_algebra;
 pub(crate) mod zset_pop;
 pub(crate) mod zset_range;
 
-use super::data_type::{TypeResult, BAD_CONTENT};
+use super::data_type::{BAD_CONTENT, TypeResult};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
@@ -25,7 +25,7 @@ use crate::layout::keys::{self, SCORES};
 use crate::layout::meta::ObjectEncoding;
 use crate::layout::rank;
 use crate::layout::value::ValueKind;
-use crate::rdb::{kind, RdbWriter};
+use crate::rdb::{RdbWriter, kind};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;

@@ -3,14 +3,14 @@
 //! Lucene finds similar words by running an automaton over the dictionary. That takes nearly as long in a small dictionary as in a large
 //! one, and a query here has one in each range. So words have [signatures](QgramSignature), of which several are compared in one instruction.
 
-use super::postings::{self, take_word, Posting, Postings};
+use super::postings::{self, Posting, Postings, take_word};
 use super::write::RowTableWriter;
 use super::{IndexSegment, RowTable};
 use crate::args::Result;
 use crate::guard;
 use crate::index::storage::SegmentOutput;
 use crate::schema::{FieldKind, SchemaField};
-use crate::tokenizer::{split_character, TermPattern};
+use crate::tokenizer::{TermPattern, split_character};
 use rangekv_model::memory;
 use std::ops::Range;
 

@@ -2,7 +2,7 @@
 //!
 //! A merge holds the postings of one word at a time, and a few numbers for each document and for each word of one field.
 
-use super::dictionary::{has_stems, DictionaryWriter};
+use super::dictionary::{DictionaryWriter, has_stems};
 use super::postings::Posting;
 use super::{IndexSegment, RowTable};
 use crate::args::Result;
@@ -19,8 +19,8 @@ use rangekv_model::memory;
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
-use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// A [gap](GAP) counts as so many words, as in Redis.
 const GAP_WORDS: usize = 100;

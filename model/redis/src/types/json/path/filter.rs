@@ -2,10 +2,10 @@
 //!
 //! As in Redis, and unlike the RFC, two missing values are not equal.
 
-use super::select::{element, PathEvaluation};
+use super::select::{PathEvaluation, element};
 use crate::types::data_type::TypeResult;
-use crate::types::json::compare::{self, NumberEquality};
 use crate::types::json::Json;
+use crate::types::json::compare::{self, NumberEquality};
 use jsonpath_rust::parser::model::{
     Comparable, Comparison, Filter, FilterAtom, FnArg, Literal, SingularQuery,
     SingularQuerySegment, Test, TestFunction,
@@ -24,10 +24,10 @@ impl<'j> PathEvaluation<'_, 'j> {
             Filter::Or(parts) => (parts, true),
             Filter::And(parts) => (parts, false),
             Filter::Atom(FilterAtom::Filter { expr, not }) => {
-                return Ok(self.holds(current, expr)? != *not)
+                return Ok(self.holds(current, expr)? != *not);
             }
             Filter::Atom(FilterAtom::Test { expr, not }) => {
-                return Ok(self.test(current, expr)? != *not)
+                return Ok(self.test(current, expr)? != *not);
             }
             Filter::Atom(FilterAtom::Comparison(it)) => return self.compare(current, it),
         };

@@ -9,9 +9,9 @@ mod select;
 mod skim;
 mod translate;
 
-use super::work_limit::{JsonWorkBudget, TOO_MUCH};
 use super::Json;
-use crate::error::{printable, CommandError};
+use super::work_limit::{JsonWorkBudget, TOO_MUCH};
+use crate::error::{CommandError, printable};
 use crate::types::data_type::TypeResult;
 use jsonpath_rust::parser::model::{Segment, Selector};
 use jsonpath_rust::parser::parse_json_path;

@@ -2,7 +2,7 @@
 //!
 //! Matching takes at most the length of the text times the size of the compiled pattern. That product is charged.
 
-use crate::error::{printable, CommandError};
+use crate::error::{CommandError, printable};
 use crate::types::data_type::TypeResult;
 use crate::types::json::work_limit::JsonWorkBudget;
 use rangekv_model::memory::make;

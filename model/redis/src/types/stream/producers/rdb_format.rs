@@ -1,9 +1,9 @@
 //! A stream's producers in Redis's format, for `DUMP` and `RESTORE`. The format is in [`dump`](crate::types::stream::dump).
 
-use super::{IdempotenceState, StreamProducer, DURATIONS_S, SIZES};
+use super::{DURATIONS_S, IdempotenceState, SIZES, StreamProducer};
 use crate::call::CommandCall;
 use crate::error::CommandError;
-use crate::rdb::{RdbReader, RdbWriter, BAD};
+use crate::rdb::{BAD, RdbReader, RdbWriter};
 use crate::types::stream::{RedisStream, StreamId};
 use bytes::Bytes;
 use rangekv_model::eval::View;

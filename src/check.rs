@@ -3,13 +3,13 @@
 //! It changes no file, and takes no lock and none of the node's ports. So it can run beside the node.
 
 use super::{password, security};
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use rangekv_cli::start::StartOptions;
 use rangekv_cli::terminal::{exit_code, output};
 use rangekv_frontend::dynamo::SignatureVerifier;
 use rangekv_net::listen::ListenAddress;
-use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::DataDir;
+use rangekv_node::identity::address_book::AddressBook;
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::ClusterVersion;
 use rangekv_runtime::backup_io::storage::BackupTarget;
@@ -18,7 +18,7 @@ use rangekv_runtime::files::MemoryFiles;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::secure::marker;
 use rangekv_runtime::with_causes;
-use rustix::fs::{access, Access};
+use rustix::fs::{Access, access};
 use rustix::net::SocketAddrUnix;
 use std::fs::FileType;
 use std::io::ErrorKind;

@@ -3,7 +3,7 @@
 use rangekv_frontend::http::server::STATUS_CONNECTIONS_MAX;
 use rangekv_net::acceptor::fd_budget::ConnectionQuota;
 use rangekv_store::engine::rocks::open_files_max;
-use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Linux allows no process more, unless it is told to.
 const FILES_MAX: u64 = 1 << 20;

@@ -9,7 +9,7 @@
 
 use rangekv_node::identity::atomic_file;
 use rangekv_node::identity::membership::Membership;
-use rangekv_node::identity::{self, is_loopback, FirstStartMode, FORMAT};
+use rangekv_node::identity::{self, FORMAT, FirstStartMode, is_loopback};
 use rangekv_node::world::DataDirFiles;
 use rangekv_runtime::clock::wall_ms;
 use rangekv_runtime::network_status::is_network_up;

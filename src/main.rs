@@ -27,8 +27,8 @@ mod security;
 
 use rangekv_cli::config::ConfigFile;
 use rangekv_cli::start::StartOptions;
-use rangekv_cli::terminal::{exit_code, output, UsageError};
-use rangekv_cli::{self as cli, backup_restore, ctl, import_export, Cli, CliCommand};
+use rangekv_cli::terminal::{UsageError, exit_code, output};
+use rangekv_cli::{self as cli, Cli, CliCommand, backup_restore, ctl, import_export};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

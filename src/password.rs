@@ -1,6 +1,6 @@
 //! The password that a node is started with, for Redis's user `default`.
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use rangekv_frontend::dynamo::SignatureVerifier;
 use rangekv_node::secrets::{PasswordReader, SecretHashes};
 use rangekv_router_redis::users::PasswordHash;

@@ -3,8 +3,8 @@
 use super::fd_budget::FdBudget;
 use rangekv_net::acceptor::fd_budget::ConnectionQuota;
 use rangekv_net::acceptor::{Acceptor, ConnectionRules, Listener};
-use rangekv_net::listen::{bind, ListenAddress};
-use rangekv_net::tls::{TlsContext, HTTP1, HTTP2, LINK};
+use rangekv_net::listen::{ListenAddress, bind};
+use rangekv_net::tls::{HTTP1, HTTP2, LINK, TlsContext};
 use rangekv_node::identity::membership::StoreAddresses;
 use rangekv_pd::state::StoreRole;
 use rangekv_runtime::options::NodeOptions;

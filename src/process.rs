@@ -24,11 +24,11 @@ use rangekv_node::health::{monitor, recorder};
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::identity::witness::ShutOutError;
-use rangekv_node::identity::{is_loopback, DataDir, FirstStartMode, Identity};
+use rangekv_node::identity::{DataDir, FirstStartMode, Identity, is_loopback};
 use rangekv_node::secrets;
 use rangekv_node::world::World;
 use rangekv_proto::StoreId;
-use rangekv_runtime::backup_io::storage::{backup_task, BackupTarget};
+use rangekv_runtime::backup_io::storage::{BackupTarget, backup_task};
 use rangekv_runtime::files::FilesWithTimeout;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
@@ -45,8 +45,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
-use tonic_health::server::HealthReporter;
 use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
 
 /// The name of a store that is a cluster of one, unless it is given another.
 pub(super) const SINGLE_NAME: &str = "n1";

@@ -2,11 +2,11 @@
 //!
 //! Once the cluster has removed the store, the program begins anew in the same process. So the successor always starts in one way, also after a crash.
 
-use anyhow::{anyhow, Context};
+use anyhow::{Context, anyhow};
 use rangekv_frontend::redis::joining_port;
 use rangekv_net::acceptor::Acceptor;
 use rangekv_node::identity::membership::Membership;
-use rangekv_node::identity::replacement::{leave, ReplacementRecord};
+use rangekv_node::identity::replacement::{ReplacementRecord, leave};
 use rangekv_node::identity::witness::ShutOutError;
 use rangekv_node::identity::{DataDir, FirstStartMode};
 use rangekv_runtime::options::NodeOptions;

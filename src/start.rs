@@ -3,13 +3,13 @@
 use super::process::ShutdownMode;
 use rangekv_cli::terminal::exit_code;
 use rangekv_router_redis::server::THREADS as REDIS_THREADS;
-use rangekv_runtime::log::{log, LogFormat, StdioLogFiles};
+use rangekv_runtime::log::{LogFormat, StdioLogFiles, log};
 use rangekv_runtime::memory::disable_huge_pages;
-use rangekv_runtime::options::{NodeOptions, ENDS_WITH_PARENT};
+use rangekv_runtime::options::{ENDS_WITH_PARENT, NodeOptions};
 use rangekv_runtime::snapshots::receive::THREADS as SNAPSHOT_THREADS;
 use rangekv_runtime::with_causes;
 use std::process::ExitCode;
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 /// Name of the runtime's threads.

@@ -20,13 +20,13 @@ use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::{Membership, StoreAddresses};
 use rangekv_node::identity::{self, DataDir};
 use rangekv_node::world::World;
-use rangekv_proto::settings::{SettingValues, LOG_LEVEL};
 use rangekv_proto::ClusterVersion;
+use rangekv_proto::settings::{LOG_LEVEL, SettingValues};
 use rangekv_router_redis::users;
 use rangekv_runtime::files::MemoryFiles;
 use rangekv_runtime::log::{self, LogFormat};
 use rangekv_runtime::running_node::LocalStoreHandle;
-use rangekv_runtime::service_manager::{daemonize, replace_stream, ForkSide};
+use rangekv_runtime::service_manager::{ForkSide, daemonize, replace_stream};
 use rangekv_runtime::store_setup::prepare;
 use rangekv_runtime::with_causes;
 use std::fs::{self, File};
@@ -48,7 +48,7 @@ pub fn start(options: RedisServerOptions) -> ExitCode {
         Ok(ForkSide::Daemon(terminal)) => Some(terminal),
         Ok(ForkSide::Parent(report)) if report == READY => return ExitCode::SUCCESS,
         Ok(ForkSide::Parent(report)) if report.is_empty() => {
-            return exit_code(Err("the daemon has crashed"))
+            return exit_code(Err("the daemon has crashed"));
         }
         Ok(ForkSide::Parent(report)) => return exit_code(Err(report.trim_end())),
         Err(error) => return exit_code(Err(with_causes(&error))),

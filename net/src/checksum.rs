@@ -115,7 +115,7 @@ pub(crate) fn check_header(header: &[u8], number: u32) -> io::Result<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::{Frame, OutgoingFrame, MAGIC};
+    use crate::frame::{Frame, MAGIC, OutgoingFrame};
     use crate::reader::FrameReader;
     use bytes::Bytes;
 

@@ -4,7 +4,7 @@ use super::frame::{FRAME_BYTES, MESSAGE_BYTES_MAX};
 use crate::acceptor::pre_auth::LimitedTcpStream;
 use crate::relay::{RelayFinder, RelayTable};
 use crate::stream::MaybeTlsStream;
-use crate::tls::{Principal, Protocol, TlsContext, HTTP2};
+use crate::tls::{HTTP2, Principal, Protocol, TlsContext};
 use hyper_util::rt::TokioIo;
 use rangekv_proto::internal::internal_client::InternalClient;
 use std::io::{self, ErrorKind};
@@ -107,7 +107,7 @@ impl Dialer {
             let tcp = LimitedTcpStream::trusted(tcp);
             match tls.connector(protocol).connect(host, tcp).await {
                 Ok(stream) => {
-                    return self.checked(through(relay, MaybeTlsStream::tls(stream)), tls)
+                    return self.checked(through(relay, MaybeTlsStream::tls(stream)), tls);
                 }
                 Err(error) if !has_no_tls(&error) => return Err(error),
                 Err(_) if tls.allows_plain() => {}

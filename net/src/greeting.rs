@@ -3,8 +3,8 @@
 //! has moved, ends before its first frame.
 
 use rangekv_proto::{ClusterVersion, StoreId};
-use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
 
 const CLUSTER: &str = "rangekv-cluster";
 const FROM: &str = "rangekv-store";

@@ -9,13 +9,13 @@
 //! Both ends send something twice a second, and give up an end that is silent. So a store that hangs is noticed
 //! within [`SILENCE_MAX`], and sooner if the caller suspects it already.
 
-use super::checksum::{seal_greeting, FrameChecksumMode};
-use super::dial::{Dialer, CONNECT_TIME_MAX};
-use super::frame::{Frame, FRAME_BYTES, MAGIC, MAGIC_PROBE, MAGIC_RELAY};
+use super::checksum::{FrameChecksumMode, seal_greeting};
+use super::dial::{CONNECT_TIME_MAX, Dialer};
+use super::frame::{FRAME_BYTES, Frame, MAGIC, MAGIC_PROBE, MAGIC_RELAY};
 use super::greeting::StoreHandshake;
 use super::reader::FrameReader;
-use crate::poll::ports::{PollAction, PollRegistrar, PolledSocket};
 use crate::poll::Readiness;
+use crate::poll::ports::{PollAction, PollRegistrar, PolledSocket};
 use crate::socket::Socket;
 use crate::stream::MaybeTlsStream;
 use crate::tls::LINK;
@@ -23,8 +23,8 @@ use rangekv_proto::StoreId;
 use std::io;
 use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
@@ -244,7 +244,7 @@ impl PolledLink {
     fn receive(&mut self, scratch: &mut [u8]) -> io::Result<()> {
         match self.ready.read(&*self.link.stream, scratch)? {
             Some(0) if self.reader.is_cut_short() => {
-                return Err(io::ErrorKind::UnexpectedEof.into())
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
             Some(0) => return Err(io::Error::other("closed by the other side")),
             Some(count) => {
@@ -333,8 +333,10 @@ mod tests {
             .err()
             .unwrap();
         assert!(refused.starts_with("127.0.0.1:1: "), "{refused}");
-        assert!(open(&Dialer::default(), "not an address", &greeting)
-            .await
-            .is_err());
+        assert!(
+            open(&Dialer::default(), "not an address", &greeting)
+                .await
+                .is_err()
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! Addresses to listen on, and what others are told of them.
 
-use super::port_owner::{holder, PortHolder};
+use super::port_owner::{PortHolder, holder};
 use anyhow::Context;
 use socket2::{Domain, Socket, Type};
 use std::io::ErrorKind;

@@ -8,7 +8,7 @@
 pub mod ports;
 
 use rustix::event::epoll::{self, EventData, EventFlags};
-use rustix::event::{eventfd, EventfdFlags, Timespec};
+use rustix::event::{EventfdFlags, Timespec, eventfd};
 use rustix::fd::{AsFd, OwnedFd};
 use std::io::{self, ErrorKind, Read};
 use std::mem::MaybeUninit;

@@ -3,11 +3,11 @@
 //! The store that makes a reply does not know how much memory the asking store has. So a large reply travels in a frame
 //! of its own, and the reader reserves memory for it first. Without memory it skips the reply, and the link goes on.
 
-use super::checksum::{check_header, damaged, FrameChecksumMode};
-use super::frame::{Frame, FRAME_BYTES, FRAME_BYTES_MAX};
+use super::checksum::{FrameChecksumMode, check_header, damaged};
+use super::frame::{FRAME_BYTES, FRAME_BYTES_MAX, Frame};
 use super::reply_queue::COPIED_BYTES_MAX;
 use bytes::{Buf, Bytes, BytesMut};
-use rangekv_proto::request_codec::{get_reply_head, REPLY_HEAD_BYTES_MAX};
+use rangekv_proto::request_codec::{REPLY_HEAD_BYTES_MAX, get_reply_head};
 use rangekv_proto::reservation::Reservation;
 use std::io;
 
@@ -182,7 +182,7 @@ impl FrameReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::{OutgoingFrame, HEADER_BYTES};
+    use crate::frame::{HEADER_BYTES, OutgoingFrame};
     use rangekv_proto::request_codec::{get_response, put_response};
     use rangekv_proto::reservation::FixedMemoryPool;
 

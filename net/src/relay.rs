@@ -14,7 +14,7 @@
 
 pub mod probe;
 
-use crate::dial::{tcp, Dialer, CONNECT_TIME_MAX};
+use crate::dial::{CONNECT_TIME_MAX, Dialer, tcp};
 use crate::frame::MAGIC_RELAY;
 use crate::greeting::StoreHandshake;
 use crate::link;
@@ -27,7 +27,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
-use tokio::io::{copy_buf, BufReader};
+use tokio::io::{BufReader, copy_buf};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;

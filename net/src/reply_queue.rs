@@ -1,6 +1,6 @@
 //! Responses on their way back to the store that sent the requests.
 
-use super::frame::{EncodedMessages, OutgoingFrame, MESSAGE_BYTES_MAX};
+use super::frame::{EncodedMessages, MESSAGE_BYTES_MAX, OutgoingFrame};
 use super::link_writer::{FrameSender, FrameSource};
 use bytes::Bytes;
 use rangekv_proto::request_codec::put_response;
@@ -91,7 +91,7 @@ impl ReplySink for ResponseSender {
 mod tests {
     use super::*;
     use crate::frame::FRAME_BYTES;
-    use crate::tests::{opened, FarEnd};
+    use crate::tests::{FarEnd, opened};
     use rangekv_proto::request_codec::get_response;
     use std::sync::Arc;
 

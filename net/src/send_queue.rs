@@ -9,7 +9,7 @@
 //! - Envelopes of one sender leave in order, and so do requests. Everything that is queued when the link is
 //!   ready leaves in one frame, up to [`FRAME_BYTES`].
 
-use super::frame::{call_bytes, EncodedMessages, OutgoingFrame, FRAME_BYTES, MESSAGE_BYTES_MAX};
+use super::frame::{EncodedMessages, FRAME_BYTES, MESSAGE_BYTES_MAX, OutgoingFrame, call_bytes};
 use super::in_flight::{ResponseWaiter, WaiterSlab};
 use super::link_writer::{FrameSender, FrameSource};
 use crate::OutgoingCall;
@@ -310,11 +310,11 @@ impl FrameSource for SendQueueState {
 mod tests {
     use super::*;
     use crate::frame::Frame;
-    use crate::tests::{opened, FarEnd};
+    use crate::tests::{FarEnd, opened};
     use bytes::BytesMut;
     use parking_lot::Mutex;
-    use rangekv_proto::request_codec::{get_call, put_response};
     use rangekv_proto::TraceMark;
+    use rangekv_proto::request_codec::{get_call, put_response};
     use rangekv_proto::{EvaluatorId, RangeId, Request, RequestBody};
 
     #[derive(Default)]

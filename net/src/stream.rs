@@ -1,17 +1,17 @@
 //! A connection that tasks of the runtime use, with or without TLS. It comes from a [`Acceptor`](crate::acceptor::Acceptor) or a
 //! [`Dialer`](crate::dial::Dialer). What is written must be flushed.
 
+use crate::acceptor::PeerInfo;
 use crate::acceptor::http2::Http2FrameTracker;
 use crate::acceptor::pre_auth::LimitedTcpStream;
-use crate::acceptor::PeerInfo;
 use crate::checksum::FrameChecksumMode;
 use crate::frame::MAGIC;
 use crate::socket::Socket;
-use crate::tls::{Principal, LINK};
+use crate::tls::{LINK, Principal};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;

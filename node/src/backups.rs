@@ -23,18 +23,18 @@ pub mod storage;
 
 use super::client::Client;
 use super::metadata::MetadataCache;
-use crate::bugs::is_planted;
 use crate::Node;
+use crate::bugs::is_planted;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_backup::closed_scopes::ClosedScopes;
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
-use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;
+use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_router::retry::RouterError;
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
 

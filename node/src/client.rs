@@ -4,17 +4,17 @@
 //! which takes effect at most once, and [`ControlPlaneCall`] for heartbeats, placement commands and admin commands.
 
 use super::identity::address_book::AddressBook;
-use crate::responses::{once, ResponseQueue};
+use crate::responses::{ResponseQueue, once};
 use crate::trace::{self, CurrentTrace};
 use crate::world::{LocalMachine, World};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_pd::state::encode;
 use rangekv_proto::internal::placement_command::Kind;
-use rangekv_proto::internal::{admin_command, AdminCommand, PlacementReply};
+use rangekv_proto::internal::{AdminCommand, PlacementReply, admin_command};
 use rangekv_proto::{
-    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestBody, RequestError,
-    RequestStreamTag, Response, Route, StoreId, TraceMark, UserNameHash, PLACEMENT_RANGE,
+    EvaluatorId, PLACEMENT_RANGE, PeerCall, RangeId, ReplySink, Request, RequestBody, RequestError,
+    RequestStreamTag, Response, Route, StoreId, TraceMark, UserNameHash,
 };
 use rangekv_router::cache::{RequestTarget, SharedRouteCache};
 use rangekv_router::client::ClusterClient;

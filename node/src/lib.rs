@@ -60,4 +60,4 @@ pub mod responses;
 pub mod trace;
 pub mod units;
 
-pub use node::{create_initial_ranges, Node, NodeParts, Task};
+pub use node::{Node, NodeParts, Task, create_initial_ranges};

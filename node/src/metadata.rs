@@ -18,11 +18,11 @@
 pub mod lease;
 
 use super::identity::atomic_file::{self, DurableFileError};
+use crate::Node;
 use crate::admin::ClusterAdmin;
 use crate::bugs::is_planted;
-use crate::identity::address_book::{with_registered, AddressBookEntry};
+use crate::identity::address_book::{AddressBookEntry, with_registered};
 use crate::world::{DataDirFiles, World};
-use crate::Node;
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use lease::{LeaseWatcher, MetadataQuorum};

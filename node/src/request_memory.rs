@@ -3,7 +3,7 @@
 //! Its body, the replies of ranges and the answer each take many times their bytes, as trees of JSON do. The code
 //! that meets them [reserves](reserve) that memory, which then counts as used until the request is answered.
 
-use rangekv_proto::reservation::{overhead, Reservation};
+use rangekv_proto::reservation::{Reservation, overhead};
 
 /// Bodies and replies with fewer bytes need no reservation. So small requests are served while large ones take the whole budget.
 pub const FREE_BYTES: usize = 4 << 10;

@@ -6,7 +6,7 @@ use rangekv_proto::{ReplySink, RequestError, Response};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{oneshot, Notify};
+use tokio::sync::{Notify, oneshot};
 
 /// The responses to the requests of one task, with their tokens. A channel would allocate several times for each call.
 #[derive(Default)]

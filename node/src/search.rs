@@ -3,8 +3,8 @@
 //! The cluster [metadata](crate::metadata) has an empty record for each such database. The store that leads the range with a database's
 //! definitions compares the two. So the records also follow flushes and restores. They are hints: no answer depends on them.
 
-use crate::admin::ClusterAdmin;
 use crate::Node;
+use crate::admin::ClusterAdmin;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::{self, Database};
 use std::sync::Arc;

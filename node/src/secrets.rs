@@ -8,15 +8,15 @@
 //! - Files replace the cluster's password only when all stores were started with the same new one, and no command has changed the old one.
 //! - A start counts once: after its password was accepted, or its file has changed, only another start can replace the password.
 
-use crate::admin::failure::AdminError;
-use crate::admin::{read_state, ClusterAdmin};
 use crate::Node;
+use crate::admin::failure::AdminError;
+use crate::admin::{ClusterAdmin, read_state};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_proto::internal::StoreRecord;
 use rangekv_router_redis::users::{
-    default_passwords, set_default_password, MetadataByName, NODE_PASSWORD,
+    MetadataByName, NODE_PASSWORD, default_passwords, set_default_password,
 };
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -207,7 +207,7 @@ fn with_prefix<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rangekv_router_redis::users::{record_name, PasswordHash, DEFAULT};
+    use rangekv_router_redis::users::{DEFAULT, PasswordHash, record_name};
 
     fn hash(password: &str) -> Bytes {
         PasswordHash::of(password.as_bytes()).into()

@@ -10,8 +10,8 @@
 use crate::Node;
 use rangekv_router_redis::session::{ClusterView, RedisFrontend, SentinelView, StoreView};
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -6,8 +6,8 @@
 //! Clients that subscribe to `+switch-master` cut their connections when they learn of another master, by that message or by asking, and
 //! send their unanswered commands again. So while a node has such subscribers, it names the same store for as long as that one serves.
 
-use crate::identity::address_book::AddressBookEntry;
 use crate::Node;
+use crate::identity::address_book::AddressBookEntry;
 use rangekv_pd::state::StoreState;
 use rangekv_proto::StoreId;
 use rangekv_store::shared::PeerLiveness;

@@ -1,7 +1,7 @@
 //! The task that ends the transactions that have an outcome, and those whose gateways are gone.
 
-use crate::responses::ResponseQueue;
 use crate::Node;
+use crate::responses::ResponseQueue;
 use parking_lot::Mutex;
 use rangekv_proto::{OrphanedTxnAttempt, ReplySink};
 use std::sync::Arc;

@@ -8,8 +8,8 @@
 use crate::rpc::{Peer, Rpc};
 use crate::trace::BackgroundSpan;
 use bytes::Bytes;
-use futures::channel::oneshot::{channel, Canceled};
-use futures::future::{select, BoxFuture, Either, LocalBoxFuture};
+use futures::channel::oneshot::{Canceled, channel};
+use futures::future::{BoxFuture, Either, LocalBoxFuture, select};
 use rangekv_proto::internal::Heartbeat;
 use rangekv_proto::{RangeId, ReplySink, Request, Response, StoreId};
 use rangekv_store::event::{ClockReading, Event};

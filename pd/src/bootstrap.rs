@@ -21,8 +21,8 @@ use bytes::Bytes;
 use rangekv_model::slots;
 use rangekv_proto::internal as pb;
 use rangekv_proto::{
-    ClusterVersion, Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId,
-    PLACEMENT_RANGE,
+    ClusterVersion, Epoch, PLACEMENT_RANGE, RangeDescriptor, RangeId, Replica, ReplicaId,
+    ReplicaRole, StoreId,
 };
 use std::collections::BTreeSet;
 

@@ -16,9 +16,9 @@ use crate::keys;
 use crate::view::ClusterView;
 use prost::Message;
 use rangekv_model::eval::{Txn, View};
-use rangekv_proto::internal::layout_hints::ManualRanges;
-use rangekv_proto::internal::LayoutHints;
 use rangekv_proto::RangeId;
+use rangekv_proto::internal::LayoutHints;
+use rangekv_proto::internal::layout_hints::ManualRanges;
 use std::ops::Range;
 
 /// Every heartbeat reads the hints. Beyond so many manual splits, the oldest ones share an entry.

@@ -181,17 +181,35 @@ mod tests {
             ("store-silent-after", "1500ms", Ok("1500")),
             ("store-silent-after", "2m", Ok("120000")),
             ("replication-factor", "3", Ok("3")),
-            ("replication-factor", "4", Err("replication-factor is one of auto, 1, 3, 5, not \"4\"")),
-            ("leader-transfers-max", "0", Err("leader-transfers-max is a number from 1 to 64, not \"0\"")),
-            ("leader-transfers-max", "+1", Err("leader-transfers-max is a number from 1 to 64, not \"+1\"")),
+            (
+                "replication-factor",
+                "4",
+                Err("replication-factor is one of auto, 1, 3, 5, not \"4\""),
+            ),
+            (
+                "leader-transfers-max",
+                "0",
+                Err("leader-transfers-max is a number from 1 to 64, not \"0\""),
+            ),
+            (
+                "leader-transfers-max",
+                "+1",
+                Err("leader-transfers-max is a number from 1 to 64, not \"+1\""),
+            ),
             (
                 "range-split-size",
                 "99999999999999GiB",
-                Err("range-split-size is a number from 0 to 1125899906842624 bytes, not \"99999999999999GiB\""),
+                Err(
+                    "range-split-size is a number from 0 to 1125899906842624 bytes, not \"99999999999999GiB\"",
+                ),
             ),
         ] {
             let checked = check(name, typed);
-            assert_eq!(checked.as_deref().map_err(String::as_str), result, "{name} {typed}");
+            assert_eq!(
+                checked.as_deref().map_err(String::as_str),
+                result,
+                "{name} {typed}"
+            );
         }
         let unknown = check("replicas", "3").unwrap_err();
         assert!(unknown.starts_with("unknown configuration name \"replicas\"; known names: auto-"));

@@ -12,13 +12,13 @@
 //!   is lost, no empty ranges are created in its place.
 //! - A cluster created by stores has no such record, and this module creates no ranges in it.
 
-use crate::bootstrap::{data_ranges_on, DATA_RANGES_DEFAULT, DATA_RANGES_MAX};
+use crate::bootstrap::{DATA_RANGES_DEFAULT, DATA_RANGES_MAX, data_ranges_on};
 use crate::keys;
-use crate::state::{allocate_ids, read_state, refuse, StoreRole, StoreState};
+use crate::state::{StoreRole, StoreState, allocate_ids, read_state, refuse};
 use prost::Message;
 use rangekv_model::eval::{Txn, View};
-use rangekv_proto::internal::{self as pb, DataFounding, PlacementState, StoreRecord};
 use rangekv_proto::StoreId;
+use rangekv_proto::internal::{self as pb, DataFounding, PlacementState, StoreRecord};
 
 /// Called when the first store gives the cluster its id. If that store is a placement node, the
 /// cluster needs data ranges.

@@ -45,12 +45,12 @@ use crate::operator::{
 };
 use crate::operator_table::{BackoffScope, OperatorTable};
 use crate::routes::ReportedRoutes;
-use crate::schedule::split_ranges::{is_loaded, BURDEN_QPS_MIN, BUSY_PERCENT, DIVIDED_PERCENT_MAX};
+use crate::schedule::split_ranges::{BURDEN_QPS_MIN, BUSY_PERCENT, DIVIDED_PERCENT_MAX, is_loaded};
 use crate::schedule::{self, SkipReason};
 use crate::sentinel_master::SentinelMasters;
 use crate::slow_store::SlowStoreDetector;
 use crate::split_undo::HarmfulSplitDetector;
-use crate::state::{check_incarnation, StoreRole, StoreState};
+use crate::state::{StoreRole, StoreState, check_incarnation};
 use crate::version;
 use crate::view::{ClusterView, FreeSpaceLevel, RangeView, StoreView};
 use bytes::Bytes;
@@ -59,8 +59,8 @@ use rangekv_proto::internal::{
     TransactionLoad,
 };
 use rangekv_proto::{
-    ClusterVersion, LeaderHint, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, Route,
-    StoreId, PLACEMENT_RANGE,
+    ClusterVersion, LeaderHint, PLACEMENT_RANGE, RangeDescriptor, RangeId, Replica, ReplicaId,
+    ReplicaRole, Route, StoreId,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -824,7 +824,9 @@ impl DriverLeaderState {
 
     fn not_ready(&self, state: &PlacementState) -> String {
         let (complete, needed) = self.complete(state);
-        format!("{complete} stores have reported in full since this leader took over; waiting for {needed}")
+        format!(
+            "{complete} stores have reported in full since this leader took over; waiting for {needed}"
+        )
     }
 }
 

@@ -7,9 +7,9 @@
 
 use crate::operator::{
     IssuedStep, Operator, OperatorGoal, OperatorId, OperatorProposal, OperatorState, PlannedStep,
-    SchedulerKind, StepCommand, STEPS_KEPT_MAX,
+    STEPS_KEPT_MAX, SchedulerKind, StepCommand,
 };
-use crate::plan::{next, NextStep};
+use crate::plan::{NextStep, next};
 use crate::view::{RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeId};
 use std::collections::{BTreeMap, VecDeque};

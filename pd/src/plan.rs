@@ -13,7 +13,7 @@
 //! are healthy. In any case a majority of them is, and has no stop lease.
 
 use crate::operator::{MemberChange, OperatorGoal, PlannedStep};
-use crate::view::{find, name, RangeView, StoreView};
+use crate::view::{RangeView, StoreView, find, name};
 use rangekv_proto::{Replica, ReplicaRole, StoreId};
 use std::collections::BTreeSet;
 
@@ -98,7 +98,7 @@ fn place(
             Some(store) if store.live => {}
             // Its snapshot resumes when it is back.
             Some(store) if !store.lost && range.is_large() => {
-                return NextStep::Wait(format!("{there} is silent"))
+                return NextStep::Wait(format!("{there} is silent"));
             }
             _ => return NextStep::Fail(format!("{there} fell silent before it had caught up")),
         }

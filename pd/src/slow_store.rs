@@ -13,8 +13,8 @@
 
 use crate::config::Config;
 use crate::view::StoreView;
-use rangekv_proto::internal::{Pace, Slowness};
 use rangekv_proto::StoreId;
+use rangekv_proto::internal::{Pace, Slowness};
 use std::collections::BTreeMap;
 
 /// A store counts as slow when it has been slow for so long.

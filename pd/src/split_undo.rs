@@ -7,7 +7,7 @@
 //!
 //! The last two concern only the ranges that the transactions use. All of this is soft state of one term.
 
-use crate::affinity::{are_many, RangeAffinity, CROSSING_MS, CROSSING_QPS_MIN};
+use crate::affinity::{CROSSING_MS, CROSSING_QPS_MIN, RangeAffinity, are_many};
 use crate::operator::{OperatorGoal, SchedulerKind};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::RangeId;

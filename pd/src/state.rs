@@ -29,12 +29,12 @@ use crate::{boundary_hints, config, data_bootstrap, keys, version};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
+use rangekv_proto::StoreId;
 use rangekv_proto::internal::placement_command::{self as command, Kind};
 use rangekv_proto::internal::{
     PlacementCommand, PlacementReply, PlacementState, RangeDescriptor, StoreRecord,
 };
 use rangekv_proto::settings::{self, SettingArea};
-use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -282,7 +282,9 @@ fn set_config(
         let zones = BTreeSet::from_iter(stores.map(|it| &it.zone[..]).filter(|it| !it.is_empty()));
         let is_zone = c.name == settings::LEADER_ZONE.name;
         if is_zone && !value.is_empty() && !zones.contains(&value[..]) {
-            return refuse(format!("no store has the zone {value:?}; --zone names a store's zone, and there are {zones:?}"));
+            return refuse(format!(
+                "no store has the zone {value:?}; --zone names a store's zone, and there are {zones:?}"
+            ));
         }
         txn.put(keys::config(&c.name), value);
     }

@@ -35,7 +35,7 @@
 
 use crate::config::Config;
 use crate::keys;
-use crate::leader::{present, DriverLeaderState};
+use crate::leader::{DriverLeaderState, present};
 use crate::state::{read_counter, refuse, write_counter};
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::internal::placement_command::{RaiseVersion, RegisterStore};

@@ -6,8 +6,8 @@
 use crate::config::{Config, ReplicationMode};
 use crate::operator::{OperatorGoal, OperatorProposal, SchedulerKind};
 use bytes::Bytes;
-use rangekv_proto::internal::TransactionLoad;
 use rangekv_proto::PLACEMENT_RANGE;
+use rangekv_proto::internal::TransactionLoad;
 use rangekv_proto::{RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@
 //! cluster without zones is never [crowded](ZoneViolations::crowded).
 
 use crate::view::{ClusterView, RangeView, StoreView};
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A measure of how far a set of voters violates the rules for zones. Less is better, and the default is as good as can be.
@@ -120,7 +120,9 @@ impl ClusterView {
         match self.config.replication_factor.replicas(stores.len()) {
             _ if !has_places(3) => ": it takes three zones to survive the loss of one",
             1 => ": replication-factor 3 would survive it",
-            voters if !has_places(voters) => ": replication-factor and placement-replicas 3 would survive it, or more stores in the other zones",
+            voters if !has_places(voters) => {
+                ": replication-factor and placement-replicas 3 would survive it, or more stores in the other zones"
+            }
             _ => "; `rangekv ctl why` says what a range waits for",
         }
     }

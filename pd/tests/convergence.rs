@@ -9,7 +9,7 @@ use model::{apply, catch_up};
 use proptest::prelude::*;
 use rangekv_pd::config::ReplicationMode;
 use rangekv_pd::operator::OperatorGoal;
-use rangekv_pd::plan::{next, NextStep};
+use rangekv_pd::plan::{NextStep, next};
 use rangekv_pd::schedule::schedule;
 use rangekv_pd::view::{ClusterView, FreeSpaceLevel, RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};

@@ -7,19 +7,19 @@ use crate::model::apply;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn};
-use rangekv_model::slots::{slot_at, slot_start, SLOTS};
+use rangekv_model::slots::{SLOTS, slot_at, slot_start};
 use rangekv_pd::bootstrap::{InitialLayout, InitialMember};
 use rangekv_pd::config::{Config, ReplicationMode};
 use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::operator::{ManualOperator, PlannedStep, StepCommand};
 use rangekv_pd::schedule::split_ranges::is_burden;
-use rangekv_pd::state::{encode, PlacementEvaluator};
+use rangekv_pd::state::{PlacementEvaluator, encode};
 use rangekv_pd::view::RangeView;
 use rangekv_proto::internal::placement_command::{Kind, ReadState, RegisterStore, SetConfig};
 use rangekv_proto::internal::{
     Heartbeat, PlacementReply, PlacementState, RangeReport, StoreRecord, TransactionLoad,
 };
-use rangekv_proto::{ClusterVersion, RangeId, ReplicaId, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{ClusterVersion, PLACEMENT_RANGE, RangeId, ReplicaId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What clients would do in a second if nothing slowed them down.

@@ -1,7 +1,7 @@
 //! A model of a range that carries out orders as the engine would, to test the orders.
 
 use rangekv_pd::operator::{MemberChange, OperatorGoal, PlannedStep};
-use rangekv_pd::plan::{next, NextStep};
+use rangekv_pd::plan::{NextStep, next};
 use rangekv_pd::view::{RangeView, StoreView};
 use rangekv_proto::{Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::BTreeSet;

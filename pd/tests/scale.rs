@@ -15,7 +15,9 @@ impl Cluster {
             .map(|it| *it.unwrap() as f64 * held.len() as f64 / all);
         let copied = std::mem::take(&mut self.copied_bytes) as f64 / all;
         let (second, leading) = (self.second, self.leading().len());
-        println!("{what}, second {second}: {ranges} ranges, {leading} stores lead, {emptiest:.2} to {fullest:.2} of the mean, {copied:.3} copied");
+        println!(
+            "{what}, second {second}: {ranges} ranges, {leading} stores lead, {emptiest:.2} to {fullest:.2} of the mean, {copied:.3} copied"
+        );
         assert!(
             (all / self.size_bytes as f64 - 3.0).abs() < 0.001,
             "three live replicas"

@@ -158,10 +158,12 @@ fn a_split_that_slows_its_clients_down_is_undone_and_then_skipped() {
     for demand in [coupled, pipelined] {
         let mut cluster = after(demand, 0);
         let steps = cluster.steps.len();
-        assert!(cluster
-            .steps
-            .iter()
-            .any(|it| matches!(it.1, PlannedStep::Split(_))));
+        assert!(
+            cluster
+                .steps
+                .iter()
+                .any(|it| matches!(it.1, PlannedStep::Split(_)))
+        );
         assert_eq!(cluster.shape_after(demand, 600), (1, 1));
         assert_eq!(cluster.steps.len(), steps);
         cluster.assert_why("splits have slowed this load down");

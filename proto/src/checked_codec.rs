@@ -13,8 +13,8 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::Status;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// The key of a `fixed64` field with the highest number, and the first half of its value.
 const MARKER: &[u8; 9] = b"\xf9\xff\xff\xff\x0f\xa7CRC";

@@ -1,6 +1,6 @@
 //! The settings of one Redis database. Each is a record of the cluster metadata, `database/<number>/<setting>`.
 
-use crate::settings::{SettingSpec, MEMORY_MAX, POLICY};
+use crate::settings::{MEMORY_MAX, POLICY, SettingSpec};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ impl DatabaseSettings {
             _ => {
                 return Err(format!(
                     "a database has the settings name, maxmemory and policy, but not {setting:?}"
-                ))
+                ));
             }
         };
         if typed == "default" {
@@ -66,7 +66,9 @@ fn check_name(records: &Records, db: u8, name: &str) -> Result<String, String> {
         || !name.chars().all(is_allowed)
         || name.len() > NAME_BYTES_MAX
     {
-        return Err(format!("a name begins with a letter, and has up to {NAME_BYTES_MAX} letters, digits, '-', '_' and '.'"));
+        return Err(format!(
+            "a name begins with a letter, and has up to {NAME_BYTES_MAX} letters, digits, '-', '_' and '.'"
+        ));
     }
     let has_it = |other: &u8| {
         *other != db

@@ -4,8 +4,8 @@
 //!
 //! Invariant: the bytes that a [`MemoryPool`] has granted are the sum of its live reservations.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// How many times its own size some data takes while a node works on it. A reservation is the size times its factor.
 pub mod copies {

@@ -374,7 +374,9 @@ fn check_events(typed: &str) -> Result<String, String> {
         )),
         None => typed.chars().try_fold(String::new(), |mut kept, letter| {
             if !EVENT_CLASSES.contains(letter) {
-                return Err(format!("Invalid event class character. Use '{EVENT_CLASSES}'."));
+                return Err(format!(
+                    "Invalid event class character. Use '{EVENT_CLASSES}'."
+                ));
             }
             kept.extend((!kept.contains(letter)).then_some(letter));
             Ok(kept)

@@ -11,9 +11,9 @@
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;

@@ -1,6 +1,6 @@
 //! The listening sockets of a port: TCP, and Unix sockets with their files.
 
-use anyhow::{ensure, Context as _};
+use anyhow::{Context as _, ensure};
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
 /// A socket that accepts connections.
@@ -112,7 +112,9 @@ mod tests {
         let path = dir.path().join("redis.sock");
         let refusal = || format!("{:#}", Listener::unix(&path, 0o700).err().unwrap());
         fs::write(&path, "data").unwrap();
-        assert!(refusal().ends_with("redis.sock can't be listened on: it exists, and is no socket"));
+        assert!(
+            refusal().ends_with("redis.sock can't be listened on: it exists, and is no socket")
+        );
         fs::remove_file(&path).unwrap();
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let listener = Listener::unix(&path, 0o660).unwrap();

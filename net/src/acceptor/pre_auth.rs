@@ -14,7 +14,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -277,7 +277,7 @@ impl LimitedTcpStream {
             self.auth_state = match Pin::new(&mut limits.trusted).poll(context) {
                 Poll::Ready(Ok(())) => AuthState::Trusted,
                 Poll::Pending if limits.deadline.as_mut().poll(context).is_pending() => {
-                    return Ok(())
+                    return Ok(());
                 }
                 Poll::Ready(Err(_)) | Poll::Pending => AuthState::SentAway,
             };

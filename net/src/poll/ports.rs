@@ -183,7 +183,7 @@ mod tests {
     use super::*;
     use std::io::{Read, Write};
     use std::os::unix::net::UnixStream;
-    use std::sync::mpsc::{channel, Sender, TryRecvError};
+    use std::sync::mpsc::{Sender, TryRecvError, channel};
 
     struct Lines(UnixStream, Sender<usize>);
 

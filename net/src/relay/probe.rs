@@ -12,9 +12,9 @@
 //! greetings of both probes, or one through a relay between them. So the way to a store that is down or paused is not dead.
 //! Neither is that to release 0.2.0, which answers no probes. A dead way about which probes learn nothing is forgotten after minutes.
 
-use super::{PROBES, PROBE_EVERY};
+use super::{PROBE_EVERY, PROBES};
 use crate::checksum::damaged;
-use crate::dial::{tcp, Dialer, CONNECT_TIME_MAX};
+use crate::dial::{CONNECT_TIME_MAX, Dialer, tcp};
 use crate::frame::MAGIC_PROBE;
 use crate::greeting::StoreHandshake;
 use crate::link;
@@ -23,7 +23,7 @@ use crate::tls::LINK;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
-use tokio::io::{copy_buf, split, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, copy_buf, split};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};

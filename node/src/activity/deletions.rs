@@ -1,9 +1,9 @@
 //! Lists the [deletions](rangekv_backup::deletions) of this node's clients in memory, and finds the bursts among them.
 
 use super::history::KEPT_MS;
-use crate::bugs::is_planted;
 use crate::Node;
-use rangekv_backup::deletions::{add, is_burst, PAUSE_MS};
+use crate::bugs::is_planted;
+use rangekv_backup::deletions::{PAUSE_MS, add, is_burst};
 use rangekv_model_redis::layout::keys::mix;
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::backup::{Deletion, PointId};

@@ -199,12 +199,16 @@ mod tests {
             }
         }
         let columns = Vec::from_iter(history.columns.values());
-        assert!(columns
-            .windows(2)
-            .all(|two| two[0].start_ms + two[0].length_ms == two[1].start_ms));
-        assert!(columns
-            .iter()
-            .all(|it| it.heat["2000"][0] == 2 * it.length_ms / COLUMN_MS));
+        assert!(
+            columns
+                .windows(2)
+                .all(|two| two[0].start_ms + two[0].length_ms == two[1].start_ms)
+        );
+        assert!(
+            columns
+                .iter()
+                .all(|it| it.heat["2000"][0] == 2 * it.length_ms / COLUMN_MS)
+        );
         assert_eq!(
             (columns[0].start_ms, columns.len()),
             (HOUR_MS + COARSE_MS, 131 + 361)

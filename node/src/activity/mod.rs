@@ -8,8 +8,9 @@ pub mod key_load;
 pub mod largest_keys;
 
 use crate::Node;
+use RangeEvent::{Election, Merge, Move, Split, Transfer};
 use bytes::Bytes;
-use history::{band_of, LoadHistory, LoadInterval, RangeEvent, ResponseStats, COLUMN_MS};
+use history::{COLUMN_MS, LoadHistory, LoadInterval, RangeEvent, ResponseStats, band_of};
 use key_load::KeyLoad;
 use parking_lot::Mutex;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
@@ -20,7 +21,6 @@ use rangekv_store::measure::activity::{ActivityEvent, LeaderChangeKind};
 use rangekv_store::metrics::Counter;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{OnceLock, Weak};
-use RangeEvent::{Election, Merge, Move, Split, Transfer};
 
 /// Other nodes can fetch so many of this store's columns.
 const OWN_COLUMNS: usize = 60;

@@ -6,10 +6,10 @@
 
 use super::failure::AdminError::{self, Invalid, NotFound, Refused};
 use super::wire::{AccessKey, SecretKey};
-use super::{ClusterAdmin, CALL_TIME_MAX};
+use super::{CALL_TIME_MAX, ClusterAdmin};
 use bytes::Bytes;
 use rand::distr::{Alphanumeric, SampleString};
-use rand::{rngs::StdRng, SeedableRng};
+use rand::{SeedableRng, rngs::StdRng};
 use rangekv_router_dynamo::access::Grant;
 use std::collections::BTreeMap;
 

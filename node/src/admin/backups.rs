@@ -3,23 +3,23 @@
 use super::failure::AdminError;
 use super::stores::store_name;
 use super::wire::{BackupInfo, ImportInfo, PromotionProgress, RestoreInfo};
-use super::{read_state, ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
+use super::{CALL_TIME_MAX, ClusterAdmin, POLL_INTERVAL, read_state};
+use crate::Node;
 use crate::backups;
 use crate::bugs::is_planted;
-use crate::client::{request, RouteTarget};
-use crate::Node;
+use crate::client::{RouteTarget, request};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_backup::closed_scopes::{self, CLUSTER};
 use rangekv_backup::restore::silent_ms;
 use rangekv_backup::time_text;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::layout::keys::record_key;
 use rangekv_model_redis::{internal::InternalCommand, range_answer::RangeAnswer, reply};
 use rangekv_proto::backup::restore_keys::Key;
-use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
+use rangekv_proto::backup::{Load, Loaded, Outcome, Restore, load, order};
 use rangekv_proto::internal::placement_command::Kind;
-use rangekv_proto::{settings, EvaluatorId, RequestBody, RequestError};
+use rangekv_proto::{EvaluatorId, RequestBody, RequestError, settings};
 use rangekv_router::cache::RequestTarget;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
@@ -256,12 +256,12 @@ impl ClusterAdmin<'_> {
                 match response.await {
                     Ok(reply) => return Ok(reply),
                     Err(error @ (RequestError::OutcomeUnknown(_) | RequestError::Invalid(_))) => {
-                        return Err(error.into())
+                        return Err(error.into());
                     }
                     Err(error) if node.cache.on_error(&asked, &error) => continue,
                     // The reason, such as a full disk, reaches the administrator.
                     Err(error) if node.world.since(began) > CALL_TIME_MAX => {
-                        return Err(error.into())
+                        return Err(error.into());
                     }
                     Err(_) => {}
                 }

@@ -6,13 +6,13 @@
 //! leaders told. So two answers with the same version come from one leader, and tell the same bounds and
 //! members.
 
+use super::CALL_TIME_MAX;
 use super::failure::AdminError;
 use super::forward::NotPdLeader;
-use super::CALL_TIME_MAX;
 use crate::Node;
 use rangekv_pd::leader::DriverLeaderState;
-use rangekv_proto::internal::placement_command::{BumpCatalog, Kind};
 use rangekv_proto::internal::PlacementState;
+use rangekv_proto::internal::placement_command::{BumpCatalog, Kind};
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId};
 use tokio::sync::Mutex;
 

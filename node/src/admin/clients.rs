@@ -2,10 +2,10 @@
 //!
 //! Invariant: a caller that may not read keys gets the names of commands and nodes, and numbers. It gets nothing that a client has chosen.
 
-use super::hot_keys::{top, SHOWN};
+use super::ClusterAdmin;
+use super::hot_keys::{SHOWN, top};
 use super::key_names::shown;
 use super::wire::CtlCommand;
-use super::ClusterAdmin;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::table::spec;

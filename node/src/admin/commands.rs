@@ -3,14 +3,14 @@
 use super::failure::AdminError;
 use super::tenants::TenantReport;
 use super::wire::{CtlCommand, ManualConfChange, NodeDiagnostics};
-use super::{clients, hot_keys, jobs, ClusterAdmin};
+use super::{ClusterAdmin, clients, hot_keys, jobs};
+use crate::Node;
 use crate::consistency::{self, compare};
 use crate::health::recorder;
 use crate::jobs::external;
-use crate::Node;
 use rangekv_proto::hex::unhex;
 use rangekv_proto::internal::CtlReply;
-use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeId, StoreId};
 use serde::Serialize;
 use std::sync::Arc;
 

@@ -9,8 +9,8 @@ use super::ranges::{check_same_stores, known_route, no_range, right_neighbour};
 use super::stores::store_name;
 use super::{CALL_TIME_MAX, POLL_INTERVAL};
 use crate::Node;
-use rangekv_proto::internal::admin_command::{self, Merge, TransferLeader};
 use rangekv_proto::internal::ReplicaStatus;
+use rangekv_proto::internal::admin_command::{self, Merge, TransferLeader};
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, ReplicaId, Route, StoreId};
 use rangekv_router::retry::RouterError;
 

@@ -6,14 +6,14 @@
 //!
 //! Requests to the leaders of other ranges go through [`crate::client`].
 
+use super::ClusterAdmin;
 use super::failure::AdminError;
 use super::stores::store_name;
 use super::wire::{CtlCommand, UNKNOWN_COMMAND};
-use super::ClusterAdmin;
+use crate::Node;
 use crate::client::RouteTarget;
 use crate::rpc::Peer;
 use crate::world::World;
-use crate::Node;
 use rangekv_pd::leader::DriverLeaderState;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{RequestError, StoreId};

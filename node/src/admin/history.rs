@@ -1,10 +1,10 @@
 //! The load of the last hours: keeps this node's copy of the [history](crate::activity::history), and shows it.
 
+use super::ClusterAdmin;
 use super::key_names::TableNameLookup;
 use super::wire::CtlCommand;
-use super::ClusterAdmin;
-use crate::activity::history::{LoadHistory, LoadInterval, LoadTotals, RangeEvent, ResponseStats};
 use crate::Node;
+use crate::activity::history::{LoadHistory, LoadInterval, LoadTotals, RangeEvent, ResponseStats};
 use futures::future::join_all;
 use rangekv_backup::{deletions, time_text};
 use rangekv_proto::StoreId;

@@ -1,13 +1,13 @@
 //! The keys of the whole cluster that cost most requests, time and bytes, that are waited for, and that are largest. Each store knows
 //! those that it leads.
 
+use super::ClusterAdmin;
 use super::key_names::TableNameLookup;
 use super::wire::CtlCommand;
-use super::ClusterAdmin;
+use crate::Node;
 use crate::activity::key_load::KeyLoad;
 use crate::activity::largest_keys;
 use crate::client::RouteTarget;
-use crate::Node;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_router::last_minute::Summable;
 use serde::{Deserialize, Serialize};

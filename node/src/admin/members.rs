@@ -8,7 +8,7 @@ use super::failure::AdminError;
 use super::overview::range_info;
 use super::raft_state::{known_leader, leader_status};
 use super::wire::{ManualConfChange, MemberChangeReply, OperatorInfo};
-use super::{ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
+use super::{CALL_TIME_MAX, ClusterAdmin, POLL_INTERVAL};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Changes of the cluster's [metadata](crate::metadata).
 
 use super::failure::AdminError;
-use super::{read_state, ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
+use super::{CALL_TIME_MAX, ClusterAdmin, POLL_INTERVAL, read_state};
 use crate::metadata::lease;
 use crate::secrets::{close_default_user, read_password};
 use bytes::Bytes;

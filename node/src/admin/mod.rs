@@ -43,8 +43,8 @@ pub mod versioned_changes;
 
 use crate::Node;
 use failure::AdminError;
-use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::PlacementState;
+use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use std::time::Duration;
 
 /// A call to a range's leader takes no longer.

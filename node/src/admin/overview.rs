@@ -3,6 +3,7 @@
 //! The placement driver's leader sees most. Without a leader, a store shows what it knows itself: what it last
 //! heard of the placement driver, and its own connections.
 
+use super::ClusterAdmin;
 use super::backups::{backup_info, restore_infos};
 use super::failure::AdminError;
 use super::forward::{AGAIN, QUESTION_TIME_MAX};
@@ -16,10 +17,9 @@ use super::wire::{
     ClusterOverview, ClusterStatus, CtlCommand, DebtInfo, RaftState, RangeDetail, RangeInfo,
     ReplicaDetail, ReplicaInfo, ReplicaState, StoreInfo,
 };
-use super::ClusterAdmin;
+use crate::Node;
 use crate::health::facts;
 use crate::identity::address_book::AddressBookEntry;
-use crate::Node;
 use rangekv_pd::config::Config;
 use rangekv_pd::leader::{DriverLeaderState, StoreStatus};
 use rangekv_pd::schedule::split_ranges::SplitVeto;
@@ -29,8 +29,8 @@ use rangekv_pd::view::ClusterView;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::{DebtReport, Heartbeat, PlacementState, ReplicaStatus, StoreRecord};
 use rangekv_proto::{
-    Epoch, LeaderHint, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, Route, StoreId,
-    PLACEMENT_RANGE,
+    Epoch, LeaderHint, PLACEMENT_RANGE, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole,
+    Route, StoreId,
 };
 use rangekv_store::event::ClockReading;
 use serde::de::DeserializeOwned;

@@ -1,16 +1,16 @@
 //! Shows what the placement driver does to ranges, and why it does no more. Orders changes of a range's members.
 
+use super::ClusterAdmin;
 use super::failure::AdminError;
 use super::ranges::reported;
 use super::wire::{
     CtlCommand, ManualConfChange, OperatorInfo, OperatorStep, PlacementReason, SchedulerInfo,
 };
-use super::ClusterAdmin;
 use rangekv_pd::leader::{DriverLeaderState, SchedulerStatus};
 use rangekv_pd::operator::{ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState};
 use rangekv_pd::schedule::SkipReason;
-use rangekv_proto::internal::PlacementState;
 use rangekv_proto::RangeId;
+use rangekv_proto::internal::PlacementState;
 
 impl ClusterAdmin<'_> {
     /// Has the placement driver change the members of a range. If a person has ordered a change of the

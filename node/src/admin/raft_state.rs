@@ -3,13 +3,13 @@
 use super::failure::AdminError;
 use super::stores::store_name;
 use super::{CALL_TIME_MAX, POLL_INTERVAL};
-use crate::client::{request, RouteTarget};
 use crate::Node;
+use crate::client::{RouteTarget, request};
 use prost::Message;
-use rangekv_proto::internal::{admin_command, AdminCommand, AdminReply, ReplicaStatus};
+use rangekv_proto::internal::{AdminCommand, AdminReply, ReplicaStatus, admin_command};
 use rangekv_proto::{
-    LeaderHint, RangeDescriptor, RangeId, ReplicaRole, RequestBody, RequestError, StoreId,
-    PLACEMENT_RANGE,
+    LeaderHint, PLACEMENT_RANGE, RangeDescriptor, RangeId, ReplicaRole, RequestBody, RequestError,
+    StoreId,
 };
 use std::time::Duration;
 

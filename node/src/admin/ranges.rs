@@ -8,14 +8,16 @@
 //! While the placement driver has no leader, merges and transfers are still carried out ([`super::direct_orders`]).
 
 use super::failure::AdminError::{self, Invalid, NotFound, Refused, Unavailable, Unknown};
-use super::forward::{inspect, NotPdLeader};
+use super::forward::{NotPdLeader, inspect};
 use super::overview::{range_info, route_of};
 use super::raft_state::known_leader;
 use super::stores::store_name;
 use super::wire::{CtlCommand, LeaderTransferSummary, RangeInfo, SplitSummary};
-use super::{direct_orders, ClusterAdmin, CALL_TIME_MAX};
-use crate::client::RouteTarget;
+use super::{CALL_TIME_MAX, ClusterAdmin, direct_orders};
 use crate::Node;
+use crate::client::RouteTarget;
+use ManualOperator::{Merge, Split, TransferLeader};
+use RangeOrderStatus::{Later, Met, Order};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_pd::leader::{DriverLeaderState, STOPPED_BY_HAND};
@@ -24,12 +26,10 @@ use rangekv_pd::operator::{
 };
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::PlacementState;
-use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, Route, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{LeaderHint, PLACEMENT_RANGE, RangeDescriptor, RangeId, Route, StoreId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use ManualOperator::{Merge, Split, TransferLeader};
-use RangeOrderStatus::{Later, Met, Order};
 
 /// A merge may take a transfer first, and each step waits for a heartbeat.
 const MERGE_TIME_MAX: Duration = Duration::from_secs(8);

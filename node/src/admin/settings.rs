@@ -2,11 +2,11 @@
 
 use super::failure::AdminError;
 use super::wire::Setting;
-use super::{placement_state, read_state, ClusterAdmin, CALL_TIME_MAX};
+use super::{CALL_TIME_MAX, ClusterAdmin, placement_state, read_state};
 use rangekv_proto::internal::placement_command::{Kind, SetConfig};
 use rangekv_proto::internal::{MetadataSet, PlacementState};
 use rangekv_proto::settings::{
-    SettingArea, SettingSpec as Row, SettingValues, DATABASES, LOG_LEVEL, SETTINGS,
+    DATABASES, LOG_LEVEL, SETTINGS, SettingArea, SettingSpec as Row, SettingValues,
 };
 
 impl ClusterAdmin<'_> {

@@ -1,17 +1,17 @@
 //! Stores by the names that administrators gave them, or by their numbers; emptying them and taking them out.
 
 use super::failure::AdminError::{self, Invalid, NotFound, Refused, Unavailable};
-use super::forward::{inspect, NotPdLeader};
+use super::forward::{NotPdLeader, inspect};
 use super::overview::of_leader;
 use super::wire::{
     CanStopReply, ClusterOverview, CtlCommand, DrainReply, ReplicaInfo, StoreDetail, StoreInfo,
 };
-use super::{placement_state, read_state, ClusterAdmin};
-use crate::placement::majority;
+use super::{ClusterAdmin, placement_state, read_state};
 use crate::Node;
+use crate::placement::majority;
 use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::schedule::drain_status;
-use rangekv_pd::state::{removed_count, store_named, StoreState};
+use rangekv_pd::state::{StoreState, removed_count, store_named};
 use rangekv_proto::internal::placement_command::{Kind, SetStoreState};
 use rangekv_proto::internal::{PlacementState, StoreRecord};
 use rangekv_proto::{ReplicaRole, StoreId};

@@ -4,17 +4,17 @@
 //!
 //! Invariant: a caller that may not read keys gets no name of a user.
 
+use super::ClusterAdmin;
 use super::failure::AdminError;
 use super::history::percentile_us;
-use super::key_names::{shown, TableNameLookup};
+use super::key_names::{TableNameLookup, shown};
 use super::wire::CtlCommand;
-use super::ClusterAdmin;
-use crate::activity::history::ResponseStats;
 use crate::Node;
+use crate::activity::history::ResponseStats;
 use rangekv_model_dynamo::keys::table_of;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::database_settings::DatabaseSettings;
-use rangekv_proto::settings::{SettingValues, POLICY};
+use rangekv_proto::settings::{POLICY, SettingValues};
 use rangekv_router_redis::tenant_load::{TenantLoads, TenantRequestStats};
 use rangekv_router_redis::users::RateLimit;
 use serde::{Deserialize, Serialize};

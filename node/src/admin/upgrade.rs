@@ -1,10 +1,10 @@
 //! The state of an upgrade, and the order to finalize it. [`rangekv_pd::version`] has the protocol and its invariants.
 
+use super::ClusterAdmin;
 use super::failure::AdminError;
 use super::wire::{ClusterStatus, UpgradeBlocker};
-use super::ClusterAdmin;
-use crate::identity::DataDirVersions;
 use crate::Node;
+use crate::identity::DataDirVersions;
 use rangekv_proto::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
@@ -87,7 +87,9 @@ impl UpgradeProgress {
         };
         let text = match state {
             Blocked => "the upgrade can't be finalized while a node is old or down",
-            Ready => "all nodes are upgraded, and can be rolled back until you run `rangekv ctl upgrade finalize`",
+            Ready => {
+                "all nodes are upgraded, and can be rolled back until you run `rangekv ctl upgrade finalize`"
+            }
             Finalizing => "the upgrade is being finalized, so nodes can't be rolled back",
             Finalized => "the upgrade is finalized",
         };

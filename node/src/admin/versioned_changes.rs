@@ -4,16 +4,16 @@
 //!
 //! These functions run on the placement driver's leader. They return a table of ranges that shows the change.
 
+use super::ClusterAdmin;
 use super::catalog::{CatalogRange, CatalogSnapshot, RangeCatalog};
 use super::failure::AdminError;
 use super::forward::NotPdLeader;
 use super::members::MemberChangePhase;
 use super::ranges::cut_at;
 use super::wire::ManualConfChange;
-use super::ClusterAdmin;
 use crate::Node;
 use rangekv_proto::hex::hex;
-use rangekv_proto::{RangeId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeId};
 use std::time::Duration;
 
 /// A call waits so long for a replica to move, and then says that the move goes on.

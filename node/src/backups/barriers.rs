@@ -9,13 +9,13 @@
 use crate::Node;
 use futures::channel::oneshot::channel;
 use parking_lot::Mutex;
-use rangekv_backup::log_shipper::{barrier_period_us, point_records, BARRIER_MAX_US};
+use rangekv_backup::log_shipper::{BARRIER_MAX_US, barrier_period_us, point_records};
 use rangekv_proto::backup::{Barrier, Held};
 use rangekv_proto::internal::admin_command::{Checksum, Kind};
-use rangekv_proto::{RangeId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeId};
 use rangekv_store::engine::AppliedState;
 use rangekv_store::event::Event;
-use rangekv_store::metrics::{Histogram, DURATIONS_NS};
+use rangekv_store::metrics::{DURATIONS_NS, Histogram};
 use rangekv_store::worker::Worker;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -8,19 +8,19 @@
 
 use super::lag::MeteredSource;
 use super::storage::{BackupEnvAdapter, ExternalStorage};
-use super::{change_continuous, read_status, replace, CONTINUOUS};
-use crate::bugs::is_planted;
+use super::{CONTINUOUS, change_continuous, read_status, replace};
 use crate::Node;
+use crate::bugs::is_planted;
 use futures::channel::oneshot::channel;
-use futures::{select_biased, FutureExt};
-use rangekv_backup::log_shipper::{LogShipper, Settings};
+use futures::{FutureExt, select_biased};
 use rangekv_backup::Error;
+use rangekv_backup::log_shipper::{LogShipper, Settings};
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints};
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The holder looks at the records this often, for requests of a restore point. The others look once a second.

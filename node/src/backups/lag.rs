@@ -5,12 +5,12 @@
 //! Invariant (failing-backup-delays-nobody): there is a debt only between a successful step and the next failure, once the log shipper
 //! has a restore point, and while it reads entries. A target that hangs stops these reads.
 
+use crate::Node;
 use crate::flow_control::kinds::BACKUP;
 use crate::flow_control::{DebtReading, Tenant};
-use crate::Node;
 use futures::TryFutureExt;
 use rangekv_backup::environment::{CallFuture, SourceCluster};
-use rangekv_proto::backup::{answer, question, Description};
+use rangekv_proto::backup::{Description, answer, question};
 use rangekv_proto::{RangeId, StoreId};
 use std::cell::RefCell;
 use std::rc::Rc;

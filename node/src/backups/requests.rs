@@ -1,13 +1,13 @@
 //! A store's answers to a backup or a restore.
 
 use super::barriers;
+use crate::Node;
 use crate::admin::failure::AdminError;
 use crate::identity::address_book::store_address;
-use crate::Node;
-use futures::channel::oneshot::{channel, Canceled};
+use futures::channel::oneshot::{Canceled, channel};
 use rangekv_backup::{checksums, closed_scopes, page};
 use rangekv_proto::backup::{
-    answer, question, Deletions, Description, Page, ReadPage, ReadSums, Sums,
+    Deletions, Description, Page, ReadPage, ReadSums, Sums, answer, question,
 };
 use rangekv_store::engine::unreadable;
 use rangekv_store::event::Event;

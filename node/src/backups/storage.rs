@@ -3,10 +3,10 @@
 use crate::jobs::external::ProgressCell;
 use crate::world::World;
 use futures::future::LocalBoxFuture;
+use rangekv_backup::Error;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::environment::{self, DestinationCluster};
 use rangekv_backup::restore::{BulkLoader, RestoreTarget};
-use rangekv_backup::Error;
 use rangekv_proto::backup::{Standby, TableTransfer};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::transfers::ImportInput;

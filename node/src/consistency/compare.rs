@@ -3,22 +3,22 @@
 //! Invariant (**copies-are-no-witnesses**): a majority overrules a replica only if at least two of its members are not copies, and
 //! more of them than agree with that replica. A copy is a replica that has got a snapshot since all replicas were last found equal.
 
-use super::record::{self, ConsistencyCheck, ReplicaFault, ReplicaFaultKind, BACKGROUND};
+use super::record::{self, BACKGROUND, ConsistencyCheck, ReplicaFault, ReplicaFaultKind};
+use crate::Node;
 use crate::admin::failure::AdminError;
 use crate::admin::raft_state::{has_voter, leader_status};
 use crate::admin::wire::CtlCommand;
-use crate::admin::{ClusterAdmin, CALL_TIME_MAX};
-use crate::Node;
+use crate::admin::{CALL_TIME_MAX, ClusterAdmin};
 use futures::future::join_all;
 use prost::Message;
 use rangekv_proto::hex::{hex, unhex};
-use rangekv_proto::internal::{admin_command, AdminReply};
+use rangekv_proto::internal::{AdminReply, admin_command};
 use rangekv_proto::{RangeDescriptor, RangeId, Route, StoreId};
 use rangekv_store::meta::spans;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// A span has at most so many bytes, and no more than the rate allows in a second.

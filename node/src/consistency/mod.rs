@@ -9,14 +9,14 @@ pub mod compare;
 mod rebuild;
 pub mod record;
 
+use crate::Node;
 use crate::activity::history::RangeEvent;
 use crate::admin::failure::AdminError;
 use crate::admin::raft_state::{ask, has_voter};
 use crate::admin::ranges::known_route;
 use crate::admin::stores::store_name;
-use crate::admin::{ClusterAdmin, CALL_TIME_MAX};
+use crate::admin::{CALL_TIME_MAX, ClusterAdmin};
 use crate::client::RouteTarget;
-use crate::Node;
 use compare::ReplicaComparison;
 use parking_lot::Mutex;
 use rangekv_pd::config::Config;
@@ -26,11 +26,11 @@ use rangekv_proto::settings::REPLICA_REPAIR;
 use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
 use rangekv_store::meta::spans;
 use record::{
-    ConsistencyCheck, ConsistencyRecord, ReplicaFault, ReplicaFaultKind, ReplicaFaultState,
-    BACKGROUND,
+    BACKGROUND, ConsistencyCheck, ConsistencyRecord, ReplicaFault, ReplicaFaultKind,
+    ReplicaFaultState,
 };
-use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 /// What the finding of a difference waits for when its replica has been replaced.

@@ -2,10 +2,10 @@
 //! replica's end.
 
 use super::compare::ReplicaComparison;
+use crate::Node;
+use crate::admin::CALL_TIME_MAX;
 use crate::admin::failure::AdminError;
 use crate::admin::raft_state::{ask, has_voter, leader_status};
-use crate::admin::CALL_TIME_MAX;
-use crate::Node;
 use prost::Message;
 use rangekv_pd::operator_table::{BRIEF_MS, LONG_MS};
 use rangekv_proto::internal::admin_command::{Kind, Rebuild, TransferLeader};

@@ -6,15 +6,15 @@
 //! Invariant: each change may be made twice, because the reply to a write may be lost.
 
 use crate::admin::failure::AdminError::{self, Invalid, Refused, Unavailable};
-use crate::{backups, Node};
+use crate::{Node, backups};
+use ReplicaFaultKind::{Damaged, DamagedStore, Differs, NoMajority};
 use prost::Message;
 use rangekv_pd::config::Config;
-use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::RangeDescriptor;
+use rangekv_proto::hex::{hex, unhex};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
-use ReplicaFaultKind::{Damaged, DamagedStore, Differs, NoMajority};
 
 const NAME: &str = "consistency";
 /// The id of the check in the background.

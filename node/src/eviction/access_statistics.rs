@@ -12,8 +12,8 @@ use rangekv_model_redis::eviction::EvictionOrder::{
 };
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::internal::Accesses;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 /// The unit of an entry's time, which wraps after 19 days.
 const TICK_MS: u64 = 100;

@@ -11,12 +11,12 @@ use parking_lot::{Mutex, RwLock};
 use rangekv_model::eval::continue_if;
 use rangekv_model::statistics::RecordCountsQuery;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout, DatabaseSet};
-use rangekv_proto::internal::RangeUsage;
 use rangekv_proto::RangeDescriptor;
+use rangekv_proto::internal::RangeUsage;
 use rangekv_store::engine::{Snapshot, StateEngine, WriteBatch};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
 
 /// The other workers wait no longer for a worker that is stalled in a write.

@@ -1,11 +1,11 @@
 //! Evicts this store's share of each pool's excess.
 
 use super::counts::RangeByteCount;
-use super::histogram::{share, RankHistogram};
+use super::histogram::{RankHistogram, share};
 use super::usage::MaxmemoryPool;
 use super::victims::{Victim, VictimCriteria};
 use super::{POLL_INTERVAL, REPORT_EVERY_MS, URGENT_DIVISOR};
-use crate::{gc, Node};
+use crate::{Node, gc};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use rangekv_model::eval::View;

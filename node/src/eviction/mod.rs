@@ -15,10 +15,10 @@ mod renames;
 mod usage;
 mod victims;
 
+use crate::Node;
 use crate::flow_control::kinds::EVICTION;
 use crate::flow_control::{DebtReading, Tenant};
-use crate::Node;
-use access_statistics::{behind, count_after, AccessStatistics};
+use access_statistics::{AccessStatistics, behind, count_after};
 use bytes::Bytes;
 use counts::{RangeByteCount, RangeByteCounts};
 use futures::future::{join, join_all, pending, select};

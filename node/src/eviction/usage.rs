@@ -6,7 +6,7 @@ use rangekv_model_redis::eviction::EvictionPolicy;
 use rangekv_model_redis::layout::keys::DatabaseSet;
 use rangekv_proto::database_settings::DatabaseSettings;
 use rangekv_proto::internal::{DatabaseUsage, RangeUsage};
-use rangekv_proto::settings::{SettingValues, MEMORY_MAX};
+use rangekv_proto::settings::{MEMORY_MAX, SettingValues};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// After this time a report yields to any other, since `ctl recover` may have taken its range back.

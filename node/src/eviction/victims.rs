@@ -5,9 +5,9 @@
 //! often that of their ages.
 
 use super::access_statistics::AccessStatistics;
-use super::histogram::{share, RankHistogram};
+use super::histogram::{RankHistogram, share};
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, View};
+use rangekv_model::eval::{View, continue_if};
 use rangekv_model_redis::eviction::EvictionPolicy;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::{ValueKind, ValueRecord};

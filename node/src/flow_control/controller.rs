@@ -7,8 +7,8 @@
 //! A [postponed](DebtKind::is_postponed) debt would make the rate swing: fast writes starve those of one TTL later, which leaves
 //! room for fast writes again. So an overload sets a *ceiling* on the rate. It rises slowly at first and then fast, as in TCP CUBIC.
 
-use super::kinds::DebtKind;
 use super::DebtReading;
+use super::kinds::DebtKind;
 
 /// The delay is this many nanoseconds times `2^level − 1`.
 const DELAY_UNIT_NS: f64 = 16_000.0;
@@ -215,17 +215,21 @@ mod tests {
 
     #[test]
     fn a_huge_debt_leaves_writes_half_of_the_payments() {
-        assert!(run(64.0, 40_000.0, 1e7)
-            .iter()
-            .all(|it| is_near(it.0, 20_000.0)));
+        assert!(
+            run(64.0, 40_000.0, 1e7)
+                .iter()
+                .all(|it| is_near(it.0, 20_000.0))
+        );
     }
 
     #[test]
     fn no_write_is_delayed_by_work_that_keeps_up_or_is_stuck() {
         for paid_per_second in [100_000.0, 0.0] {
-            assert!(run(1.0, paid_per_second, 0.0)
-                .iter()
-                .all(|it| it.0 == 60_000.0));
+            assert!(
+                run(1.0, paid_per_second, 0.0)
+                    .iter()
+                    .all(|it| it.0 == 60_000.0)
+            );
         }
     }
 }

@@ -22,8 +22,8 @@ use rangekv_proto::internal::WriteDelays;
 use rangekv_proto::{PeerCall, RequestError, Response};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 

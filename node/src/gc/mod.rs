@@ -16,9 +16,9 @@ mod turns;
 pub(crate) use removal::collect_garbage;
 pub(crate) use turns::GcTurns;
 
+use crate::Node;
 use crate::flow_control::kinds::{DebtKind, EXPIRY, GARBAGE};
 use crate::flow_control::{DebtReading, Tenant};
-use crate::Node;
 use bytes::Bytes;
 use futures::future::join3;
 use parking_lot::Mutex;

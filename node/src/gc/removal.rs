@@ -4,7 +4,7 @@ use super::blocking;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model::eval::continue_if;
-use rangekv_model_redis::internal::gc::{clear_version_command, command_for, GcPageResult};
+use rangekv_model_redis::internal::gc::{GcPageResult, clear_version_command, command_for};
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeDescriptor};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! The reads that keep the store's [statistics](rangekv_store::engine::statistics) exact, and the debts of its state engine.
 
 use super::blocking;
+use crate::Node;
 use crate::flow_control::kinds::{COMPACTION, DEFERRED_READS, RECOUNT};
 use crate::flow_control::{DebtReading, Tenant};
-use crate::Node;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Judges the cluster as a whole: a pure function from [`ClusterHealthInput`] to findings.
 
-use super::checks::*;
 use super::HealthFinding;
+use super::checks::*;
 use crate::admin::wire::{ClusterStatus, StoreInfo};
 use crate::consistency::record::ReplicaFaultState;
 use crate::units::duration;
-use rangekv_proto::{RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId};
 use rangekv_store::clocks::OFF_MS;
 use std::collections::BTreeSet;
 

@@ -1,11 +1,11 @@
 //! Gathers the facts about ranges and stores, at the placement driver's leader or at any other node, and has them judged.
 
 use super::checks::{DRAIN_STUCK, OVER_MAXMEMORY, SLOW_STORE};
-use super::cluster::{judge, ClusterHealthInput, RangeHealthInput};
-use super::{show, HealthFinding};
+use super::cluster::{ClusterHealthInput, RangeHealthInput, judge};
+use super::{HealthFinding, show};
+use crate::Node;
 use crate::admin::raft_state::known_leader;
 use crate::admin::wire::ClusterStatus;
-use crate::Node;
 use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::schedule::drain_status;
 use rangekv_pd::state::{StoreRole, StoreState};

@@ -11,7 +11,7 @@
 //!   its events joined, and displaces no event of a check that has fewer.
 //! - steady-means-unchanged: while the same checks fail, the [digest](HealthHistory::digest) stays the same, so nothing is written.
 
-use super::{checks, FailingCheck, Severity};
+use super::{FailingCheck, Severity, checks};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;

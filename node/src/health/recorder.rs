@@ -12,17 +12,17 @@ use super::checks::{NO_PLACEMENT_DRIVER, STORE_DOWN};
 use super::cluster::last_heard;
 use super::history::{HealthEvent, HealthHistory, PASSED_AFTER_MS};
 use super::{FailingCheck, Severity};
+use crate::Node;
+use crate::admin::ClusterAdmin;
 use crate::admin::failure::AdminError;
 use crate::admin::history::connected;
 use crate::admin::raft_state::known_leader;
 use crate::admin::wire::{ClusterStatus, CtlCommand};
-use crate::admin::ClusterAdmin;
-use crate::identity::{atomic_file, FORMAT};
+use crate::identity::{FORMAT, atomic_file};
 use crate::units::duration;
-use crate::Node;
-use futures::future::{join4, join_all};
+use futures::future::{join_all, join4};
 use parking_lot::Mutex;
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -188,7 +188,9 @@ async fn load(node: &Node, last_write_ms: Option<u64>) -> bool {
         ),
         Some(false) => {
             let since = duration(until_ms - from_ms);
-            let what = format!("was started after a crash, a kill or a loss of power, {since} after its last write");
+            let what = format!(
+                "was started after a crash, a kill or a loss of power, {since} after its last write"
+            );
             ("node-crashed", Severity::Urgent, what, until_ms)
         }
         None => (

@@ -1,6 +1,6 @@
 //! Tests of the judgements of the cluster and of one store.
 
-use super::cluster::{judge, ClusterHealthInput, RangeHealthInput};
+use super::cluster::{ClusterHealthInput, RangeHealthInput, judge};
 use super::monitor::{HealthMonitor, HealthSample, ProcessMetrics};
 use super::*;
 use crate::admin::wire::{BackupInfo, RestoreInfo, StoreInfo};

@@ -4,18 +4,18 @@
 //! Invariant: an entry never goes back to an earlier start of its store. A store that has moved names its new
 //! address itself, and the placement driver may go on naming the old one until the store has registered.
 
-use super::atomic_file::{self, DurableFileError};
 use super::FORMAT;
+use super::atomic_file::{self, DurableFileError};
 use crate::rpc::Peer;
 use crate::world::DataDirFiles;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use rangekv_pd::state::StoreState;
 use rangekv_proto::internal::{StoreAddress, StoreRecord};
-use rangekv_proto::{store_names, StoreId};
+use rangekv_proto::{StoreId, store_names};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The addresses of a store. Empty addresses are unknown yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -277,9 +277,11 @@ mod tests {
         };
         assert!(book.update([(StoreId(2), entry("b:50051", ""))]).unwrap());
         assert!(book.update([(StoreId(2), entry("", "b:6379"))]).unwrap());
-        assert!(!book
-            .update([(StoreId(2), entry("b:50051", "b:6379"))])
-            .unwrap());
+        assert!(
+            !book
+                .update([(StoreId(2), entry("b:50051", "b:6379"))])
+                .unwrap()
+        );
         let book = AddressBook::open(files.clone()).unwrap();
         assert_eq!(book.grpc(StoreId(2)).as_deref(), Some("b:50051"));
         assert_eq!(book.get(StoreId(2)).unwrap().redis, "b:6379");

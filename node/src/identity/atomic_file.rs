@@ -5,7 +5,7 @@
 //! Its name is its `kind` in capitals.
 
 use crate::world::DataDirFiles;
-use serde::{de::DeserializeOwned, Serialize};
+use serde::{Serialize, de::DeserializeOwned};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -13,14 +13,18 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum DurableFileError {
     /// Written by a newer version.
-    #[error("{path} has format {found}, but this version of rangekv reads formats up to {known}: start it with the version that wrote it, or a newer one")]
+    #[error(
+        "{path} has format {found}, but this version of rangekv reads formats up to {known}: start it with the version that wrote it, or a newer one"
+    )]
     Newer {
         path: PathBuf,
         found: u32,
         known: u32,
     },
     /// Not what was written.
-    #[error("{path} is damaged ({why}); restore it from a copy, or remove the whole data directory and replace the store (`rangekv ctl store remove`, then start it again with --join)")]
+    #[error(
+        "{path} is damaged ({why}); restore it from a copy, or remove the whole data directory and replace the store (`rangekv ctl store remove`, then start it again with --join)"
+    )]
     Damaged { path: PathBuf, why: String },
     /// The disk has no space.
     #[error("the disk of {path} is full: free some space and start again")]
@@ -237,9 +241,11 @@ mod tests {
         );
         assert!(error.to_string().contains("start it with the version"));
         fs::rename(&path, dir.path().join("OTHER")).unwrap();
-        assert!(read::<u64>(files, "other", 3)
-            .unwrap_err()
-            .to_string()
-            .contains("not a other file"));
+        assert!(
+            read::<u64>(files, "other", 3)
+                .unwrap_err()
+                .to_string()
+                .contains("not a other file")
+        );
     }
 }

@@ -15,11 +15,11 @@
 
 use super::atomic_file::{self, DurableFileError};
 use super::membership::{BootstrapPhase, Membership};
+use crate::Node;
 use crate::bugs::is_planted;
-use crate::identity::{wiped, InitialMember, FORMAT};
+use crate::identity::{FORMAT, InitialMember, wiped};
 use crate::rpc::Peer;
 use crate::world::World;
-use crate::Node;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rangekv_net::dial::Backoff;
@@ -60,7 +60,9 @@ pub enum FoundingError {
     #[error("{0}")]
     Wiped(String),
     /// This process is not among the members.
-    #[error("the bootstrap members don't include this node, {0:?}: add {0}=host:port, or correct its name")]
+    #[error(
+        "the bootstrap members don't include this node, {0:?}: add {0}=host:port, or correct its name"
+    )]
     NotAMember(String),
     /// The members make no cluster.
     #[error(transparent)]

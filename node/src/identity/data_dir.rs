@@ -57,16 +57,24 @@ const SEARCH: &str = "search";
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     /// Another process runs on it.
-    #[error("{0} is in use by another rangekv process: stop that one first, or give this one its own --data-dir")]
+    #[error(
+        "{0} is in use by another rangekv process: stop that one first, or give this one its own --data-dir"
+    )]
     InUse(PathBuf),
     /// Data without an identity.
-    #[error("{0} holds data but no IDENTITY file, so it is unknown whose votes it remembers: restore the file, or remove the whole directory and replace the store")]
+    #[error(
+        "{0} holds data but no IDENTITY file, so it is unknown whose votes it remembers: restore the file, or remove the whole directory and replace the store"
+    )]
     NoIdentity(PathBuf),
     /// An identity without its data.
-    #[error("{0} has lost its state/, or its disk is not mounted, so this store has forgotten what it acknowledged")]
+    #[error(
+        "{0} has lost its state/, or its disk is not mounted, so this store has forgotten what it acknowledged"
+    )]
     NoData(PathBuf),
     /// Initialised for someone else.
-    #[error("{path} belongs to store {found:?}, but this process was started as {asked:?}: check --data-dir and the node's name")]
+    #[error(
+        "{path} belongs to store {found:?}, but this process was started as {asked:?}: check --data-dir and the node's name"
+    )]
     OtherName {
         path: PathBuf,
         found: String,
@@ -80,14 +88,19 @@ pub enum DataDirError {
         role: StoreRole,
     },
     /// Sealed for a later version of the cluster.
-    #[error("{path} is closed to programs that don't support cluster version {sealed}, and this one supports versions up to {supports}; the directory is unchanged. Start it with the program that last ran on it")]
+    #[error(
+        "{path} is closed to programs that don't support cluster version {sealed}, and this one supports versions up to {supports}; the directory is unchanged. Start it with the program that last ran on it"
+    )]
     Sealed {
         path: PathBuf,
         sealed: ClusterVersion,
         supports: ClusterVersion,
     },
     /// Its store has not heard of a cluster version that this program supports.
-    #[error("{path} has cluster version {found}, and this program needs version {} or later; the directory is unchanged. Finalize the upgrade under release 0.2.0 first: start the node with that release, run `rangekv ctl upgrade finalize`, and wait until this node's metric rangekv_cluster_version is 13", ClusterVersion::OLDEST)]
+    #[error(
+        "{path} has cluster version {found}, and this program needs version {} or later; the directory is unchanged. Finalize the upgrade under release 0.2.0 first: start the node with that release, run `rangekv ctl upgrade finalize`, and wait until this node's metric rangekv_cluster_version is 13",
+        ClusterVersion::OLDEST
+    )]
     TooOld {
         path: PathBuf,
         /// The cluster's version, as the directory last heard it.
@@ -511,17 +524,19 @@ mod tests {
         dir.initialise(identity(dir.incarnation()), ClusterVersion::CURRENT, &[])
             .unwrap();
         dir.check_name("n2").unwrap();
-        assert!(dir
-            .check_name("n3")
-            .unwrap_err()
-            .to_string()
-            .contains("belongs to store \"n2\""));
+        assert!(
+            dir.check_name("n3")
+                .unwrap_err()
+                .to_string()
+                .contains("belongs to store \"n2\"")
+        );
         dir.check_role(StoreRole::Store).unwrap();
-        assert!(dir
-            .check_role(StoreRole::Placement)
-            .unwrap_err()
-            .to_string()
-            .contains("belongs to n2, a store: start it with `rangekv start`"));
+        assert!(
+            dir.check_role(StoreRole::Placement)
+                .unwrap_err()
+                .to_string()
+                .contains("belongs to n2, a store: start it with `rangekv start`")
+        );
         drop(dir);
         fs::write(root.path().join("log/1"), "x").unwrap();
         fs::remove_file(root.path().join("IDENTITY")).unwrap();

@@ -91,7 +91,7 @@ pub async fn meet(
         *membership.met.lock() = met;
         match next(&PeerIdentityReply::of(membership), answers)? {
             DiscoveryDecision::Found(members) => {
-                return Ok(found(world, membership, &members, InitialLayout::plan_placement).await?)
+                return Ok(found(world, membership, &members, InitialLayout::plan_placement).await?);
             }
             DiscoveryDecision::Join(addresses) => {
                 return join::join(world, membership, &addresses, None).await;
@@ -272,9 +272,11 @@ mod tests {
                 ..node("1", &["1", "x"])
             })],
         );
-        assert!(error
-            .unwrap_err()
-            .to_string()
-            .contains("call themselves \"1\""));
+        assert!(
+            error
+                .unwrap_err()
+                .to_string()
+                .contains("call themselves \"1\"")
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! A data directory on a real disk. No other file of this crate touches the file system.
 
-use super::atomic_file::{copy_name, DurableFileError};
-use super::data_dir::{read_owner, LOG, STATE, STORE_FILES};
+use super::atomic_file::{DurableFileError, copy_name};
+use super::data_dir::{LOG, STATE, STORE_FILES, read_owner};
 use super::{DataDir, DataDirError};
 use crate::world::DataDirFiles;
 use rangekv_proto::ClusterVersion;
@@ -116,7 +116,7 @@ impl DataDirFiles for DiskDataDirFiles {
 }
 
 fn try_lock(file: &File) -> io::Result<bool> {
-    use rustix::fs::{flock, FlockOperation};
+    use rustix::fs::{FlockOperation, flock};
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(true),
         Err(rustix::io::Errno::WOULDBLOCK) => Ok(false),

@@ -1,12 +1,12 @@
 //! How a store comes to a running cluster. A new store asks for a membership; every store registers.
 
-use super::address_book::{store_address, with_registered, AddressBook, AddressBookEntry};
-use super::membership::{record_of, Membership};
 use super::DataDirVersions;
+use super::address_book::{AddressBook, AddressBookEntry, store_address, with_registered};
+use super::membership::{Membership, record_of};
+use crate::Node;
 use crate::client::Client;
 use crate::rpc::Peer;
 use crate::world::World;
-use crate::Node;
 use anyhow::Context;
 use rangekv_net::dial::Backoff;
 use rangekv_proto::internal::placement_command::{Kind, RegisterStore};
@@ -14,8 +14,8 @@ use rangekv_proto::internal::{Initialise, JoinReply, JoinRequest, StoreAddress, 
 use rangekv_proto::{ClusterVersion, StoreId};
 use rangekv_router::retry::RouterError;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::Status;
 

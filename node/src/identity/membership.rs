@@ -8,7 +8,7 @@
 
 use super::address_book::{AddressBook, AddressBookEntry};
 use super::witness::DataDirCloneGuard;
-use crate::identity::{wiped, DataDir, DataDirError, DataDirVersions, Identity, FORMAT};
+use crate::identity::{DataDir, DataDirError, DataDirVersions, FORMAT, Identity, wiped};
 use crate::world::DataDirFiles;
 use parking_lot::Mutex;
 use rangekv_net::greeting::StoreHandshake;

@@ -21,11 +21,11 @@ pub mod witness;
 
 pub use data_dir::{DataDir, DataDirError, DataDirVersions, FORMAT};
 pub use rangekv_pd::bootstrap::InitialMember;
-pub use store::{wiped, Identity};
+pub use store::{Identity, wiped};
 
 use crate::world::World;
 use membership::Membership;
-use rangekv_pd::bootstrap::{InitialLayout, DATA_RANGES_DEFAULT};
+use rangekv_pd::bootstrap::{DATA_RANGES_DEFAULT, InitialLayout};
 use rangekv_pd::config::ReplicationMode;
 use std::sync::Arc;
 use std::time::Duration;

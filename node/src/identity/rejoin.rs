@@ -10,14 +10,14 @@
 //! a third store names is only a place to ask at, because it may be out of date. A store that the book lacks must also be
 //! named by one that it has, so the stores that `ctl recover` has given up stay out.
 
-use super::address_book::{store_address, AddressBookEntry};
-use super::membership::{record_of, Membership};
-use crate::identity::{witness, SeedAddresses};
+use super::address_book::{AddressBookEntry, store_address};
+use super::membership::{Membership, record_of};
+use crate::Node;
+use crate::identity::{SeedAddresses, witness};
 use crate::rpc::Peer;
 use crate::world::World;
-use crate::Node;
-use rangekv_proto::internal as pb;
 use rangekv_proto::StoreId;
+use rangekv_proto::internal as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,9 +120,9 @@ fn meet(membership: &Membership, other: &pb::Identity, is_introduced: bool) -> b
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identity::DataDir;
     use crate::identity::address_book::AddressBook;
     use crate::identity::membership::StoreAddresses;
-    use crate::identity::DataDir;
     use rangekv_pd::state::StoreRole;
 
     fn address(store: u64, address: &str) -> pb::StoreAddress {

@@ -14,7 +14,7 @@
 use super::atomic_file::{self, DurableFileError};
 use super::membership::Membership;
 use super::witness::{self, LIVING_TWIN};
-use super::{Identity, FORMAT};
+use super::{FORMAT, Identity};
 use crate::admin::wire::{CanStopReply, ClusterStatus, CtlCommand, StoreDetail, StoreInfo};
 use crate::bugs::is_planted;
 use crate::rpc::Peer;

@@ -13,18 +13,18 @@
 
 use super::atomic_file::{self, DurableFileError};
 use super::membership::Membership;
-use super::{rejoin, SeedAddresses, FORMAT};
+use super::{FORMAT, SeedAddresses, rejoin};
+use crate::Node;
 use crate::bugs::is_planted;
 use crate::rpc::Peer;
 use crate::world::{DataDirFiles, World};
-use crate::Node;
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_net::greeting::StoreHandshake;
-use rangekv_proto::internal::{self as pb, RunMark};
 use rangekv_proto::StoreId;
+use rangekv_proto::internal::{self as pb, RunMark};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

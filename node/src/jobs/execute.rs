@@ -2,23 +2,23 @@
 
 use super::external::{ExternalJob, ProgressCell};
 use super::transfers;
+use crate::Node;
 use crate::admin::wire::JobProgress;
 use crate::backups::storage::{BackupEnvAdapter, ExternalStorage};
 use crate::backups::{replace_table_backup, table_backups};
-use crate::Node;
 use anyhow::Result;
-use futures::channel::oneshot::{channel, Sender};
-use futures::{select_biased, FutureExt};
+use futures::channel::oneshot::{Sender, channel};
+use futures::{FutureExt, select_biased};
 use rangekv_backup::restore::{
-    everything, find, standby, table, BulkLoader, RestoreObserver, RestoreTarget,
+    BulkLoader, RestoreObserver, RestoreTarget, everything, find, standby, table,
 };
 use rangekv_backup::time_text;
-use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
+use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::internal::TableRecord;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Takes the result of an attempt. It is cancelled when the attempt is to stop.
 type Reply = Sender<Result<()>>;

@@ -7,30 +7,30 @@
 //! Invariant (failed-job-moves-on): a job returns to a store on which it has failed only after all other stores that offer have tried it.
 //! A standby relies on that. The store remembers its failure, too, since the owner may change.
 
-use super::execute::{can_run, JobAttempt};
+use super::execute::{JobAttempt, can_run};
 use super::specs::{self, JobKind};
+use crate::Node;
+use crate::admin::ClusterAdmin;
 use crate::admin::failure::AdminError;
 use crate::admin::stores::store_name;
 use crate::admin::wire::{CtlCommand, JobControlRequest, JobProgress};
-use crate::admin::ClusterAdmin;
 use crate::backups::storage::ExternalStorage;
 use crate::tables::DynamoBackend;
-use crate::Node;
+use JobControlRequest::{Offer, Start, Stop, Watch};
+use JobExecutionState::{Absent, Ended, Offered, Running};
 use futures::future::{BoxFuture, RemoteHandle, Shared};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use parking_lot::Mutex;
+use rangekv_proto::StoreId;
 use rangekv_proto::backup::{TableBackup, TableTransfer};
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::StoreId;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use JobControlRequest::{Offer, Start, Stop, Watch};
-use JobExecutionState::{Absent, Ended, Offered, Running};
 
 /// An execution stops if no owner asks about it for this long.
 /// It also gives a job time to clean up after it has replaced its record.

@@ -19,13 +19,13 @@ pub mod specs;
 pub mod table_jobs;
 mod transfers;
 
+use crate::Node;
 use crate::admin::wire::{JobInfo, JobProgress};
 use crate::flow_control::kinds::DebtKind;
 use crate::flow_control::{DebtReading, Tenant};
 use crate::tables::DynamoBackend;
-use crate::Node;
-use futures::future::RemoteHandle;
 use futures::FutureExt;
+use futures::future::RemoteHandle;
 use parking_lot::Mutex;
 use rangekv_proto::StoreId;
 use specs::{JobKind, JobSpec};

@@ -2,8 +2,8 @@
 
 use super::external::ExternalJob;
 use super::table_jobs::TableMaintenanceJob;
-use crate::admin::wire::JobProgress;
 use crate::admin::CALL_TIME_MAX;
+use crate::admin::wire::JobProgress;
 use crate::backups;
 use crate::tables::DynamoBackend;
 use rangekv_backup::closed_scopes;
@@ -12,8 +12,8 @@ use rangekv_backup::restore::table::{is_left_over, record_name};
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::{Restore, TableBackup, TableTransfer};
-use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
+use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_router::retry::RouterError;
 use rangekv_router_dynamo::transfers::CANCELLED;
 use rangekv_router_dynamo::{needs_backup, streams, table};

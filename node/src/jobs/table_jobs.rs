@@ -2,15 +2,15 @@
 
 use super::item_expiry::{self, EXPIRE_EVERY};
 use crate::admin::ClusterAdmin;
-use crate::flow_control::kinds::{DebtKind, TABLE_REMOVAL, TOKENS};
 use crate::flow_control::Tenant;
-use crate::tables::catalog::FRESH;
+use crate::flow_control::kinds::{DebtKind, TABLE_REMOVAL, TOKENS};
 use crate::tables::DynamoBackend;
-use futures::{stream, StreamExt};
+use crate::tables::catalog::FRESH;
+use futures::{StreamExt, stream};
 use rangekv_model_dynamo::command::DynamoCommand;
 use rangekv_model_dynamo::idempotency::WINDOW_MS;
 use rangekv_model_dynamo::keys;
-use rangekv_proto::backup::{order, Restore, SetRestore, TableTransfer};
+use rangekv_proto::backup::{Restore, SetRestore, TableTransfer, order};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::each_range;
 use rangekv_router_dynamo::backend::Backend;

@@ -5,14 +5,14 @@
 
 use super::execute::JobAttempt;
 use crate::backups::replace_transfer;
-use anyhow::{anyhow, Result};
-use rangekv_backup::restore::{imports, silent_ms, table, RestoreTarget};
+use anyhow::{Result, anyhow};
 use rangekv_backup::Error;
+use rangekv_backup::restore::{RestoreTarget, imports, silent_ms, table};
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::request::RequestParams;
-use rangekv_router_dynamo::transfers::{request_of, ExportOutput, ImportInput};
+use rangekv_router_dynamo::transfers::{ExportOutput, ImportInput, request_of};
 
 /// The files of an import.
 pub(super) fn input(job: &TableTransfer) -> Result<ImportInput> {

@@ -4,21 +4,21 @@
 //! sends them, and passes the answers on: routes go to the router's cache, addresses to the book, and orders
 //! to [`orders`](super::orders).
 
+use crate::Node;
 use crate::client::Client;
 use crate::health::HealthFinding;
 use crate::identity::address_book::{AddressBook, AddressBookEntry};
 use crate::identity::atomic_file::DurableFileError;
-use crate::identity::{witness, DataDirVersions, Identity};
-use crate::Node;
+use crate::identity::{DataDirVersions, Identity, witness};
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
-use rangekv_pd::heartbeat::{HeartbeatClient, HeartbeatUpdate, LaggingVoters, GAP_MS};
+use rangekv_pd::heartbeat::{GAP_MS, HeartbeatClient, HeartbeatUpdate, LaggingVoters};
 use rangekv_pd::operator::{PlannedStep, StepCommand};
-use rangekv_pd::schedule::split_ranges::{is_burden, BURDEN_QPS_MIN};
+use rangekv_pd::schedule::split_ranges::{BURDEN_QPS_MIN, is_burden};
 use rangekv_pd::state::StoreState;
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, Missed, RangeReport, ReplicaReport, StoreRecord,
@@ -35,7 +35,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 
 /// Sizes are asked of the engine this often.
 const SIZES_EVERY_MS: u64 = 10_000;

@@ -13,7 +13,7 @@ use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::state::encode;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::{Heartbeat, PlacementReply, PlacementState};
-use rangekv_proto::{ReplySink, RequestError, Response, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, ReplySink, RequestError, Response, StoreId};
 use rangekv_router::control::PLACEMENT_VERSION;
 use rangekv_store::shared::StoreShared;
 use std::sync::Arc;

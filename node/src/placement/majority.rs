@@ -6,15 +6,15 @@
 //! majority of the remaining voters has acknowledged a log entry that was proposed for this purpose. Only `store remove --force` is
 //! exempt. A store that fails after its acknowledgement is an ordinary failure.
 
+use crate::Node;
+use crate::admin::POLL_INTERVAL;
 use crate::admin::raft_state::{ask, leader_status, replica_status};
 use crate::admin::stores::store_name;
-use crate::admin::POLL_INTERVAL;
 use crate::bugs::is_planted;
-use crate::Node;
 use prost::Message;
 use rangekv_pd::leader::StoreStopVerdict;
 use rangekv_pd::operator::MemberChange;
-use rangekv_proto::internal::{admin_command::Kind, AdminReply};
+use rangekv_proto::internal::{AdminReply, admin_command::Kind};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use rangekv_store::unsafe_recovery::has_quorum;
 use std::collections::BTreeSet;

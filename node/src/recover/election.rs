@@ -9,7 +9,7 @@
 
 use super::survey::{StoreSurvey, SurveyedReplica};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, ReplicaRole, StoreId};
-use rangekv_store::unsafe_recovery::{has_quorum, LogEnd};
+use rangekv_store::unsafe_recovery::{LogEnd, has_quorum};
 use std::collections::BTreeSet;
 
 /// One surviving replica of a range.

@@ -9,11 +9,11 @@
 //! - A range is not recovered if another range holds some of its keys in a greater version. It was
 //!   split or merged meanwhile, and recovering it would give those keys two timelines.
 
-use super::election::{awaiting_split, goes_on, is_superseded_by, RecoveryCandidate};
-use super::survey::{StoreSurvey, SurveyedReplica, FORMAT};
+use super::election::{RecoveryCandidate, awaiting_split, goes_on, is_superseded_by};
+use super::survey::{FORMAT, StoreSurvey, SurveyedReplica};
 use anyhow::Context;
 use rangekv_proto::hex::hex;
-use rangekv_proto::{RangeDescriptor, RangeId, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeDescriptor, RangeId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,17 +1,17 @@
 //! `CLUSTER METARAFT`: the placement driver's group.
 
+use crate::Node;
+use crate::admin::ClusterAdmin;
 use crate::admin::failure::AdminError;
 use crate::admin::members::MemberChangePhase;
 use crate::admin::raft_state::leader_status;
 use crate::admin::stores::{role_name, store_name};
 use crate::admin::wire::ManualConfChange;
-use crate::admin::ClusterAdmin;
 use crate::sentinel::cluster_view;
-use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::reply::{self, ReplyWriter};
-use rangekv_proto::{ReplicaRole, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, ReplicaRole, StoreId};
 use rangekv_router_redis::session::MetaraftCommand;
 use std::time::Duration;
 

@@ -1,22 +1,22 @@
 //! Reads and writes strings of Redis's database 0 in the ranges that hold them.
 
-use crate::client::{RouteTarget, REQUEST_TIME_MAX};
-use crate::request_memory as request;
 use crate::Node;
+use crate::client::{REQUEST_TIME_MAX, RouteTarget};
+use crate::request_memory as request;
 use bytes::Bytes;
 use rangekv_model::eviction::KeyAccessStatistics;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_proto::reservation::copies;
 use rangekv_proto::{EvaluatorId, Route};
-use rangekv_router::client::{each_range, ClusterClient};
+use rangekv_router::client::{ClusterClient, each_range};
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
 use rangekv_router_redis::reply;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,9 +4,9 @@
 //! have it. The leader is asked where its log ends, which is after the write, and then which replicas have
 //! reached that index.
 
+use crate::Node;
 use crate::admin::raft_state::leader_status;
 use crate::client::RouteTarget;
-use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::layout::keys;

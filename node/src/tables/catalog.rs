@@ -7,8 +7,8 @@
 
 use crate::client::{Client, REQUEST_TIME_MAX};
 use parking_lot::Mutex;
-use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
+use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use std::collections::BTreeMap;
 use std::sync::Arc;

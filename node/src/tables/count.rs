@@ -10,7 +10,7 @@ use rangekv_model_dynamo::command::{OperationExpressions, ScanPageRequest};
 use rangekv_model_dynamo::keys;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::each_range;
-use rangekv_router_dynamo::backend::{next_page, Backend};
+use rangekv_router_dynamo::backend::{Backend, next_page};
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::table;
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use crate::request_memory::{self as request, FREE_BYTES};
 use rangekv_model_dynamo::command::{DynamoReply, OperationResult};
 use rangekv_model_dynamo::stream::ItemChangeRecord;
-use rangekv_model_dynamo::value::{item_values, Item};
+use rangekv_model_dynamo::value::{Item, item_values};
 use rangekv_proto::reservation::{copies, overhead};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 

@@ -6,11 +6,11 @@ use crate::operator::{
     ManualConfChange, ManualOperator, Operator, OperatorGoal, OperatorId, OperatorProposal,
     OperatorState, SchedulerKind,
 };
-use crate::plan::{next, NextStep};
+use crate::plan::{NextStep, next};
 use crate::schedule::merge_ranges;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::internal::PlacementState;
-use rangekv_proto::{RangeId, ReplicaRole, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeId, ReplicaRole, StoreId};
 use std::collections::BTreeSet;
 
 /// How [`StoppedByHand`](crate::operator::OperatorState::StoppedByHand) is shown to people.

@@ -1,6 +1,6 @@
 //! Reports on the placement driver and the cluster, for people.
 
-use super::{present, DriverLeaderState};
+use super::{DriverLeaderState, present};
 use crate::operator::{OperatorState, SchedulerKind};
 use crate::schedule::SkipReason;
 use crate::state::StoreState;

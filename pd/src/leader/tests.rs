@@ -3,9 +3,9 @@
 use super::*;
 use crate::operator::{ManualConfChange, ManualOperator, OperatorState};
 use crate::state::{encode, tests::Range1};
+use rangekv_proto::internal::Pace;
 use rangekv_proto::internal::placement_command::GrantStopLease;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
-use rangekv_proto::internal::Pace;
 use rangekv_proto::internal::{self as pb, StoreRecord};
 use rangekv_proto::{Epoch, Replica, ReplicaRole};
 
@@ -84,7 +84,9 @@ fn an_unknown_store_is_refused_and_changes_nothing() {
         incarnation: 1,
         ..full(3, 6, &[2])
     };
-    assert!(refused(wiped).starts_with("store n3 (id 3) is registered with another data directory"));
+    assert!(
+        refused(wiped).starts_with("store n3 (id 3) is registered with another data directory")
+    );
     assert!(leader.routes().iter().next().is_none() && leader.stores.is_empty());
 }
 
@@ -403,10 +405,12 @@ fn by_hand() {
         "{why:?}"
     );
     leader.cancel(40, first).unwrap();
-    assert!(leader
-        .cancel(40, first)
-        .unwrap_err()
-        .contains("is not under way"));
+    assert!(
+        leader
+            .cancel(40, first)
+            .unwrap_err()
+            .contains("is not under way")
+    );
     assert_eq!(
         leader.history().last().unwrap().progress,
         OperatorState::StoppedByHand

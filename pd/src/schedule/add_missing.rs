@@ -5,8 +5,8 @@
 //! having two. If there are not enough stores, the range grows to the next lower odd number,
 //! because an even number survives no more failures.
 
-use super::store_chooser::{is_free, StoreChooser};
 use super::SchedulerOutput;
+use super::store_chooser::{StoreChooser, is_free};
 use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
 

@@ -11,10 +11,10 @@
 //! can't receive orders, and draining stores are handled by evict_leaders.rs.
 
 use super::fair_share::LeaderLoads;
-use super::{ranked, tally, SchedulerOutput, TransferObstacle};
+use super::{SchedulerOutput, TransferObstacle, ranked, tally};
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Keeps at most `leader-transfers-max` transfers running.

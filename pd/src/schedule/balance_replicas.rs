@@ -18,12 +18,12 @@
 use super::fair_share::FairStoreShares;
 use super::spread_zones::moved;
 use super::store_chooser::StoreChooser;
-use super::{ranked, SchedulerOutput};
+use super::{SchedulerOutput, ranked};
 use crate::config::ReplicationMode;
 use crate::operator::{OperatorGoal, SchedulerKind};
 use crate::view::{ClusterView, FreeSpaceLevel, RangeView, StoreView};
 use bytes::Bytes;
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 use std::collections::BTreeMap;
 
 /// Weight of an empty replica.

@@ -5,11 +5,11 @@
 //! This never reduces the number of voters of a range. If no store can take a replica, it stays,
 //! and the scheduler gives the reason.
 
-use super::store_chooser::{is_free, StoreChooser};
 use super::SchedulerOutput;
+use super::store_chooser::{StoreChooser, is_free};
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 use std::collections::BTreeSet;
 
 /// Proposes as many moves as `store-snapshots-max` allows each store to receive.

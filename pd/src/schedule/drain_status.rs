@@ -4,7 +4,7 @@ use super::store_chooser::{PlacementVeto, Refusals, StoreChooser};
 use crate::config::ReplicationMode;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::settings::{PLACEMENT_REPLICAS, REPLICATION_FACTOR};
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 
 /// Why `store` can't be emptied until a person acts, with the commands that help; `None` = it can. The store need not be
 /// draining yet.

@@ -2,7 +2,7 @@
 //!
 //! It runs before the balancing schedulers and shares their limit of transfers. Range 1 moves too.
 
-use super::{tally, SchedulerOutput, TransferObstacle};
+use super::{SchedulerOutput, TransferObstacle, tally};
 use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;

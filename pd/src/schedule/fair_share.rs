@@ -8,7 +8,7 @@ use super::split_ranges::DIVIDED_PERCENT_MAX;
 use crate::affinity::CROSSING_QPS_MIN;
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
-use rangekv_model::database::{all_databases, Database, DatabaseSet};
+use rangekv_model::database::{Database, DatabaseSet, all_databases};
 use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
 

@@ -4,8 +4,8 @@
 //! This scheduler is first, because a range in a joint configuration can't be changed otherwise,
 //! and needs a majority of both the old and the new voters.
 
-use super::store_chooser::is_free;
 use super::SchedulerOutput;
+use super::store_chooser::is_free;
 use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
 

@@ -11,13 +11,13 @@
 //! The left range absorbs the right one. Before that, the smaller range moves to the stores of the larger one: first its replicas,
 //! then its leader. Each of these is a separate operator, and each round decides anew which is next.
 
+use super::SchedulerOutput;
 use super::fair_share::FairStoreShares;
 use super::split_ranges::is_too_busy;
 use super::store_chooser::StoreChooser;
-use super::SchedulerOutput;
 use crate::operator::{OperatorGoal, OperatorProposal, SchedulerKind};
 use crate::view::{ClusterView, RangeView};
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 use std::collections::BTreeSet;
 
 const ME: SchedulerKind = SchedulerKind::MergeRanges;
@@ -55,7 +55,9 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
             continue;
         };
         if !pair.can_meet(view, &chooser) {
-            let text = format!("ranges {left} and {right} are not merged yet: one is changing, or a store is not fit for it");
+            let text = format!(
+                "ranges {left} and {right} are not merged yet: one is changing, or a store is not fit for it"
+            );
             output.because_of(right, text);
             continue;
         }

@@ -7,7 +7,7 @@
 use super::SchedulerOutput;
 use crate::operator::{OperatorGoal, SchedulerKind};
 use crate::view::{ClusterView, FreeSpaceLevel, RangeView, StoreView};
-use rangekv_proto::{ReplicaRole, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, ReplicaRole};
 
 /// Also moves leaders that a person, or another scheduler, moved a moment ago.
 pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {

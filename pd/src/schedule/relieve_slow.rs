@@ -4,10 +4,10 @@
 //! While a slow store leads, the clients of its ranges wait. So all of its leaders move at once, whatever
 //! `leader-transfers-max` is. A store that stops does the same. The balancing schedulers wait for these transfers.
 
-use super::{evict_leaders, SchedulerOutput};
+use super::{SchedulerOutput, evict_leaders};
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 use std::collections::BTreeMap;
 
 /// Also moves leaders that a person, or another scheduler, moved a moment ago.

@@ -5,8 +5,8 @@
 //! goes last. A range keeps three voters when only two stores are left (see
 //! [`ClusterView::may_shrink_to`]), because a third store would need the removed replica again.
 
-use super::store_chooser::{is_free, StoreChooser};
 use super::SchedulerOutput;
+use super::store_chooser::{StoreChooser, is_free};
 use crate::operator::{OperatorGoal, OperatorProposal, SchedulerKind};
 use crate::view::ClusterView;
 use rangekv_proto::PLACEMENT_RANGE;

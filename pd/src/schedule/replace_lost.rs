@@ -4,8 +4,8 @@
 //! members, and the scheduler gives the reason. A lost store never causes the removal of a healthy
 //! voter.
 
-use super::store_chooser::{is_free, StoreChooser};
 use super::SchedulerOutput;
+use super::store_chooser::{StoreChooser, is_free};
 use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;

@@ -9,8 +9,8 @@
 //! Keys lie in hash order, so a cut divides most pipelines and requests on several keys, and each of them then takes more round trips.
 //! A range is therefore not split by load if they are much of that load.
 
-use super::fair_share::FairStoreShares;
 use super::SchedulerOutput;
+use super::fair_share::FairStoreShares;
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use bytes::Bytes;

@@ -6,7 +6,7 @@
 use super::fair_share::LeaderLoads;
 use super::spread_zones::moved;
 use super::store_chooser::StoreChooser;
-use super::{balance_replicas, SchedulerOutput};
+use super::{SchedulerOutput, balance_replicas};
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::StoreId;

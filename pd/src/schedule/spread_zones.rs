@@ -3,12 +3,12 @@
 //! One voter of a range moves at a time, and each move lessens its [`ZoneViolations`]. No other scheduler raises those, except to repair or to
 //! drain. So the moves end. With two zones, the voters are spread as evenly as can be.
 
-use super::store_chooser::{is_free, StoreChooser};
 use super::SchedulerOutput;
+use super::store_chooser::{StoreChooser, is_free};
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use crate::zones::ZoneViolations;
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 

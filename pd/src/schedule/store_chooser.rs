@@ -2,7 +2,7 @@
 
 use super::balance_replicas::weight;
 use crate::leader::BALANCE_SPARE_BYTES;
-use crate::view::{snapshot_disk_bytes, ClusterView, FreeSpaceLevel, RangeView};
+use crate::view::{ClusterView, FreeSpaceLevel, RangeView, snapshot_disk_bytes};
 use rangekv_proto::{ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -7,8 +7,8 @@ use crate::keys;
 use crate::state::refuse;
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
-use rangekv_proto::internal::placement_command::WriteBackupRecord;
 use rangekv_proto::internal::PlacementReply;
+use rangekv_proto::internal::placement_command::WriteBackupRecord;
 use std::ops::ControlFlow;
 
 /// Most bytes of one record. The largest ones hold the definition of a table.

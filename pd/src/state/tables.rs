@@ -178,7 +178,7 @@ fn read_tables(view: &dyn View) -> Result<Vec<TableRecord>, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::state::{encode, PlacementEvaluator};
+    use crate::state::{PlacementEvaluator, encode};
     use bytes::Bytes;
     use prost::Message;
     use rangekv_model::eval::{EvalContext, Evaluator, Txn};
@@ -238,9 +238,11 @@ mod tests {
         let first = run(&mut records, create("b")).unwrap().remove(0);
         let second = run(&mut records, create("a")).unwrap().remove(0);
         assert_ne!(first.id, second.id);
-        assert!(run(&mut records, create("a"))
-            .unwrap_err()
-            .contains("exists"));
+        assert!(
+            run(&mut records, create("a"))
+                .unwrap_err()
+                .contains("exists")
+        );
         let all = run(&mut records, Kind::ReadTables(ReadTables {})).unwrap();
         assert_eq!(all, [second.clone(), first.clone()]);
         let mut changed = first.clone();
@@ -248,24 +250,32 @@ mod tests {
         changed.partition_name = "other".into();
         let changed = run(&mut records, update(&changed)).unwrap().remove(0);
         assert_eq!((changed.revision, &*changed.partition_name), (2, "pk"));
-        assert!(run(&mut records, update(&first))
-            .unwrap_err()
-            .contains("meanwhile"));
+        assert!(
+            run(&mut records, update(&first))
+                .unwrap_err()
+                .contains("meanwhile")
+        );
         let remove = |id| Kind::RemoveTable(RemoveTable { id });
-        assert!(run(&mut records, remove(first.id))
-            .unwrap_err()
-            .contains("in use"));
+        assert!(
+            run(&mut records, remove(first.id))
+                .unwrap_err()
+                .contains("in use")
+        );
         let doomed = TableRecord {
             deleting: true,
             ..changed
         };
         let doomed = run(&mut records, update(&doomed)).unwrap().remove(0);
-        assert!(run(&mut records, create("b"))
-            .unwrap_err()
-            .contains("exists"));
-        assert!(run(&mut records, update(&doomed))
-            .unwrap_err()
-            .contains("being deleted"));
+        assert!(
+            run(&mut records, create("b"))
+                .unwrap_err()
+                .contains("exists")
+        );
+        assert!(
+            run(&mut records, update(&doomed))
+                .unwrap_err()
+                .contains("being deleted")
+        );
         run(&mut records, remove(first.id)).unwrap();
         assert_eq!(run(&mut records, remove(first.id)), Ok(Vec::new()));
         let again = run(&mut records, create("b")).unwrap().remove(0);

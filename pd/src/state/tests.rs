@@ -180,10 +180,12 @@ fn a_wiped_store_returns_only_as_a_new_one() {
         "store n5 (id 5) was removed from the cluster and can't return; \
          start it with an empty data directory to join as a new store"
     );
-    assert!(range
-        .run(set_state(5, StoreState::Up))
-        .error
-        .contains("can't return"));
+    assert!(
+        range
+            .run(set_state(5, StoreState::Up))
+            .error
+            .contains("can't return")
+    );
     assert_eq!(range.run(set_state(5, StoreState::Removed)).error, "");
 
     // The reply to a join was lost, and the store asks again.
@@ -255,34 +257,44 @@ fn refusals() {
         range.register(store(100_000, "n", 1, "a:1")).first_id,
         100_000
     );
-    assert!(range
-        .register(store(1, "", 1, "a:2"))
-        .error
-        .starts_with("a store registers with"));
-    assert!(range
-        .register(store(1, "m", 0, "a:2"))
-        .error
-        .starts_with("a store registers with"));
+    assert!(
+        range
+            .register(store(1, "", 1, "a:2"))
+            .error
+            .starts_with("a store registers with")
+    );
+    assert!(
+        range
+            .register(store(1, "m", 0, "a:2"))
+            .error
+            .starts_with("a store registers with")
+    );
     let removed = StoreRecord {
         state: 2,
         ..store(1, "m", 1, "a:2")
     };
-    assert!(range
-        .register(removed)
-        .error
-        .ends_with("SetStoreState does"));
+    assert!(
+        range
+            .register(removed)
+            .error
+            .ends_with("SetStoreState does")
+    );
     assert_eq!(
         range.run(set_state(9, StoreState::Up)).error,
         "there is no store 9"
     );
-    assert!(range
-        .run(set_config("nonsense", "1"))
-        .error
-        .contains("known names: auto-finalize"));
-    assert!(range
-        .run(set_config("nonsense", "default"))
-        .error
-        .contains("known names: auto-finalize"));
+    assert!(
+        range
+            .run(set_config("nonsense", "1"))
+            .error
+            .contains("known names: auto-finalize")
+    );
+    assert!(
+        range
+            .run(set_config("nonsense", "default"))
+            .error
+            .contains("known names: auto-finalize")
+    );
 
     let bump = |expected| Kind::BumpCatalog(BumpCatalog { expected });
     assert_eq!(range.run(bump(1)).state.unwrap().catalog_version, 2);

@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::heartbeat::HeartbeatClient;
-use crate::state::tests::{set_state, store, Range1};
 use crate::state::StoreState;
+use crate::state::tests::{Range1, set_state, store};
 use proptest::prelude::*;
 use rangekv_proto::internal::placement_command::{Kind, ReadState, SetConfig};
 use rangekv_proto::internal::{Heartbeat, HeartbeatReply, RangeDescriptor, RangeReport, Replica};

@@ -1,10 +1,10 @@
 use super::*;
+use crate::identity::DataDir;
 use crate::identity::address_book::AddressBook;
 use crate::identity::membership::StoreAddresses;
-use crate::identity::DataDir;
 use rangekv_pd::state::StoreRole;
 use std::path::Path;
-use tempfile::{tempdir, TempDir};
+use tempfile::{TempDir, tempdir};
 
 /// Starts run `number` of `store` over a log that is durable up to `sequence`.
 fn start(dir: &Path, store: u64, number: u64, sequence: u64) -> Arc<Membership> {

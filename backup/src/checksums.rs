@@ -7,17 +7,17 @@
 //! for each key that was written since the full backup began. Beyond [`KEYS_MAX`], buckets are given up, others each time.
 
 use crate::archive::{Archive, REPLACED};
-use crate::environment::{persist, BackupEnvironment};
+use crate::environment::{BackupEnvironment, persist};
 use crate::pb::{Batch, Checksums, Span, Verification};
 use crate::replay::is_data;
-use crate::spans::{span, DisjointSpans};
-use crate::{writes, Result};
+use crate::spans::{DisjointSpans, span};
+use crate::{Result, writes};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use rangekv_model::eval::View;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use xxhash_rust::xxh3::{xxh3_128, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
 const BUCKETS: usize = 256;
 

@@ -17,14 +17,14 @@ use rangekv_model::eval::{EvalContext, Evaluator, LockKeyChange, Txn};
 use rangekv_model::eviction::KeyAccessStatistics;
 use rangekv_model::hashed_spans::TABLE_TAG;
 use rangekv_model_dynamo::keys as items;
+use rangekv_model_redis::RedisModel;
 use rangekv_model_redis::closed_databases as redis;
 use rangekv_model_redis::layout::keys::{self, FUNCTIONS};
-use rangekv_model_redis::RedisModel;
-use rangekv_proto::settings::last_database;
 use rangekv_proto::StoreId;
+use rangekv_proto::settings::last_database;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 /// The records of the metadata, by name.
 pub type MetadataEntries = BTreeMap<String, Bytes>;
@@ -122,7 +122,7 @@ pub fn set_restore(records: &mut MetadataEntries, set: &SetRestore) -> Result<()
     };
     match all.iter().find(overlaps) {
         Some((_, other)) if other.import.is_some() => {
-            return Err(format!("an import from {} is under way", other.what))
+            return Err(format!("an import from {} is under way", other.what));
         }
         Some((name, _)) => return Err(format!("a restore of the {name} is under way")),
         None => {}

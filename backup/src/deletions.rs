@@ -6,8 +6,8 @@
 //! Invariant (announced-before-deleted): a deletion names a point that its node had heard of before it read the first command. So the point
 //! has none of its effects. No clocks are compared, and a late report does no harm.
 
-use crate::pb::deletion::Kind;
 use crate::pb::Deletion;
+use crate::pb::deletion::Kind;
 use std::collections::BTreeMap;
 
 /// The most deletions in a list.

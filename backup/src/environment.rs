@@ -3,8 +3,8 @@
 //!
 //! Every call ends within a bounded time. An error is a sentence for people.
 
-use crate::pb::{answer, order, question, Description, Outcome};
 use crate::Result;
+use crate::pb::{Description, Outcome, answer, order, question};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use rangekv_proto::StoreId;

@@ -30,5 +30,5 @@ pub mod error;
 pub mod spans;
 pub mod writes;
 
-pub use error::{time_text, Error, Result};
+pub use error::{Error, Result, time_text};
 use rangekv_proto::backup as pb;

@@ -10,7 +10,7 @@ use crate::pb::{Load, Loaded, Scope, Span};
 use crate::writes;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::eval::{continue_if, EvalContext, Evaluator, Txn, View};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, continue_if};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::ValueRecord;
 use std::sync::Arc;

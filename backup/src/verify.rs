@@ -7,14 +7,14 @@
 //! Invariant (retention-is-no-fault): a check that fails at an object which retention has given up meanwhile goes on with the points
 //! that remain. Both begin with the oldest object, so what the check has read is gone, too.
 
-use crate::archive::contents::{is_sound, ArchiveContents};
-use crate::archive::{bytes_of, Archive};
+use crate::archive::contents::{ArchiveContents, is_sound};
+use crate::archive::{Archive, bytes_of};
 use crate::environment::ProgressCallback;
 use crate::pb::{ArchivePosition, Catalog, Checksums};
 use crate::replay::{ArchiveReplay, KeyMapping, ReplayedChanges};
 use crate::restore::{closed_databases, everything, is_whole};
-use crate::{checksums, time_text, Error, Result};
-use rangekv_model::eval::{continue_if, View};
+use crate::{Error, Result, checksums, time_text};
+use rangekv_model::eval::{View, continue_if};
 use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::item_codec::decode_item;
 use rangekv_model_dynamo::keys::{self, table_end, table_start};

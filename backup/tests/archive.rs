@@ -1,6 +1,6 @@
 //! Archives that are written, damaged and replayed.
 
-use super::memory::{archive, replay, writer, Memory, Records};
+use super::memory::{Memory, Records, archive, replay, writer};
 use bytes::Bytes;
 use futures::executor::block_on;
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use rangekv_backup::archive::Archive;
 use rangekv_backup::replay::KeyMapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::span;
-use rangekv_backup::{checksums, verify, Error};
+use rangekv_backup::{Error, checksums, verify};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::layout::value;
 use rangekv_proto::backup::{Catalog, Checksums, Verification};
@@ -237,10 +237,12 @@ fn stray_files_and_a_damaged_earlier_full_backup_do_no_harm() {
         restored(&target, "", 30),
         Err(Error::Object { number: 2, .. })
     ));
-    assert!(restored(&target, "", 9)
-        .unwrap_err()
-        .to_string()
-        .contains("Its oldest one is 1970-01-01T00:00:10.000Z"));
+    assert!(
+        restored(&target, "", 9)
+            .unwrap_err()
+            .to_string()
+            .contains("Its oldest one is 1970-01-01T00:00:10.000Z")
+    );
 }
 
 #[test]
@@ -261,10 +263,12 @@ fn a_key_is_changed_by_putting_the_new_one_first() {
         let error = restored(&target, keys, 90).unwrap_err().to_string();
         assert!(error.contains(words), "{error}");
     }
-    assert!(restored(&eight_objects(""), KEY, 80)
-        .unwrap_err()
-        .to_string()
-        .contains("is not encrypted"));
+    assert!(
+        restored(&eight_objects(""), KEY, 80)
+            .unwrap_err()
+            .to_string()
+            .contains("is not encrypted")
+    );
 }
 
 #[test]
@@ -382,10 +386,12 @@ fn a_restore_and_a_deep_check_compare_the_checksums_themselves() {
         &|_, _| {},
     ));
     for error in [deep.err(), block_on(archive.checked_point(None)).err()] {
-        assert!(error
-            .unwrap()
-            .to_string()
-            .contains("differs from the cluster's checksums"));
+        assert!(
+            error
+                .unwrap()
+                .to_string()
+                .contains("differs from the cluster's checksums")
+        );
     }
 }
 

@@ -1,9 +1,9 @@
 //! The bounded list of deletions, and the point before each.
 
-use super::memory::{archive, Counting, Memory};
+use super::memory::{Counting, Memory, archive};
 use futures::executor::block_on;
 use rangekv_backup::archive::writer::ArchiveWriter;
-use rangekv_backup::deletions::{add, find, DELETIONS_MAX};
+use rangekv_backup::deletions::{DELETIONS_MAX, add, find};
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::backup::{Catalog, Deletion, PointId};
 use std::rc::Rc;

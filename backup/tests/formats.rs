@@ -1,7 +1,7 @@
 //! old-archives-restore: `archives/` has a backup of a real cluster in each format. They are never made anew.
 //! `tests/upgrade/` restores the archive of each release.
 
-use super::memory::{archive, replay, Memory};
+use super::memory::{Memory, archive, replay};
 use futures::executor::block_on;
 use rangekv_backup::replay::KeyMapping;
 use std::rc::Rc;
@@ -34,9 +34,11 @@ fn format_1_is_read_but_a_point_below_version_13_is_refused() {
         (point.cluster_version, &point.catalog.tables[0].name[..]),
         (10, "orders")
     );
-    assert!(point
-        .catalog
-        .users
-        .keys()
-        .any(|name| name.ends_with("shop")));
+    assert!(
+        point
+            .catalog
+            .users
+            .keys()
+            .any(|name| name.ends_with("shop"))
+    );
 }

@@ -10,12 +10,12 @@ use rangekv_backup::spans::span;
 use rangekv_backup::writes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_model_redis::blocking::await_command;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::internal::gc;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
+use rangekv_proto::ClusterVersion;
 use rangekv_proto::backup::load::Kind;
 use rangekv_proto::backup::{Cutover, Import, Load, Loaded, Restore, Scope, SetRestore};
-use rangekv_proto::ClusterVersion;
 use std::sync::Arc;
 
 #[derive(Default)]

@@ -1,16 +1,16 @@
 //! A log shipper beside a scripted store, for what the simulation does not cause.
 
-use super::memory::{archive, Counting, Memory};
+use super::memory::{Counting, Memory, archive};
+use futures::FutureExt;
 use futures::executor::block_on;
 use futures::future::ready;
-use futures::FutureExt;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::environment::{BackupEnvironment, CallFuture, SourceCluster};
 use rangekv_backup::log_shipper::{LogShipper, Settings};
-use rangekv_backup::{checksums, verify, Error};
+use rangekv_backup::{Error, checksums, verify};
 use rangekv_proto::backup::entries::{Entry, OfRange};
 use rangekv_proto::backup::{
-    answer, question, Description, Entries, Held, Led, LogPosition, Page, ReplicaTerm, Sums,
+    Description, Entries, Held, Led, LogPosition, Page, ReplicaTerm, Sums, answer, question,
 };
 use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::{ClusterVersion, RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId};
@@ -82,7 +82,7 @@ impl SourceCluster for Store {
             question::Kind::FlushPoints(_) => answer::Kind::FlushPoints(Default::default()),
             question::Kind::Deletions(_) => answer::Kind::Deletions(Default::default()),
             question::Kind::Sums(_) if self.refuses_sums.get() => {
-                return Box::pin(ready(Err("no snapshot".into())))
+                return Box::pin(ready(Err("no snapshot".into())));
             }
             question::Kind::Sums(wanted) => {
                 let (mut sums, end) = (checksums::empty(Vec::new()).sums, wanted.span.unwrap().end);
@@ -231,19 +231,23 @@ fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
     store.has_secret.set(true);
     let mut log_shipper = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
     step_until(&store, &mut log_shipper, |it| it.failure().is_some());
-    assert!(log_shipper
-        .take_incident()
-        .unwrap()
-        .contains("differs from the cluster's checksums"));
+    assert!(
+        log_shipper
+            .take_incident()
+            .unwrap()
+            .contains("differs from the cluster's checksums")
+    );
     let wrong_ms = log_shipper.stored()[0].last_ms;
     store.has_secret.set(false);
     step_until(&store, &mut log_shipper, |it| it.failure().is_none());
     let restore =
         |at_ms, force| block_on(archive(&target, "").forced(force).checked_point(at_ms)).map(drop);
-    assert!(restore(Some(wrong_ms), false)
-        .unwrap_err()
-        .to_string()
-        .contains("--force"));
+    assert!(
+        restore(Some(wrong_ms), false)
+            .unwrap_err()
+            .to_string()
+            .contains("--force")
+    );
     for (at_ms, force) in [
         (Some(wrong_ms), true),
         (Some(verified_ms), false),
@@ -320,11 +324,13 @@ fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
     let reopen = |target| reopen(&store, archive(target, "").expecting(id, last), 3_600_000);
     let (empty, other) = (Rc::default(), shipping().1);
     for target in [&empty, &other] {
-        assert!(reopen(target)
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("has lost the archive"));
+        assert!(
+            reopen(target)
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("has lost the archive")
+        );
     }
     assert!(empty.objects.borrow().is_empty());
     target.objects.borrow_mut().remove(&format!("{last:012}"));

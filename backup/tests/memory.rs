@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use futures::executor::block_on;
-use futures::future::{ready, LocalBoxFuture};
+use futures::future::{LocalBoxFuture, ready};
 use rangekv_backup::archive::writer::ArchiveWriter;
 use rangekv_backup::archive::{Archive, EncryptionKeys};
 use rangekv_backup::environment::{ArchiveStorage, BackupEnvironment, CallFuture};
 use rangekv_backup::replay::{ArchiveReplay, KeyMapping};
-use rangekv_backup::{verify, Error};
+use rangekv_backup::{Error, verify};
 use rangekv_model::eval::View;
 use rangekv_store::engine::mem::MemEngine;
 use std::cell::{Cell, RefCell};

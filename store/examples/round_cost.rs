@@ -14,15 +14,15 @@ use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_proto::*;
 use rangekv_store::config::Config;
-use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::StateEngine;
+use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::event::{ClockReading, Event, Outbox};
 use rangekv_store::log::disk::SimDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::wire::{self, RaftEnvelope};
 use rangekv_store::worker::{Evaluators, Worker};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 const STORES: u64 = 3;
 
@@ -142,7 +142,7 @@ impl Cluster {
             }
             worker.finish_round(self.now, &mut outbox);
             for to in 0..self.workers.len() {
-                let is_to = |e: &&(StoreId, RaftEnvelope)| e.0 .0 == to as u64 + 1;
+                let is_to = |e: &&(StoreId, RaftEnvelope)| e.0.0 == to as u64 + 1;
                 let envelopes: Vec<_> = outbox.envelopes.iter().filter(is_to).collect();
                 if !envelopes.is_empty() {
                     self.workers[to].1.push(Event::Raft {

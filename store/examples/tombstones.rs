@@ -8,7 +8,7 @@
 use rangekv_model::eval::{View, Visitor};
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::{StateEngine, WriteBatch};
-use rocksdb::{Options, ReadOptions, WriteOptions, DB};
+use rocksdb::{DB, Options, ReadOptions, WriteOptions};
 use std::ops::ControlFlow;
 use std::time::Duration;
 

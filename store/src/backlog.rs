@@ -4,8 +4,8 @@
 //! has another thread read them ([`crate::replica::catch_up`]), and asks raft to send again. Only then are they in memory.
 
 use crate::log::entry_bytes;
-use raft::eraftpb::Entry;
 use raft::GetEntriesContext;
+use raft::eraftpb::Entry;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 

@@ -16,7 +16,7 @@ use rangekv_proto::{RangeDescriptor, RangeId};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
-use xxhash_rust::xxh3::{xxh3_128_with_seed, xxh3_64};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 /// The longest time for which a snapshot stays pinned while nobody reads it, in ns.
 pub const PINNED_NS: u64 = 15_000_000_000;

@@ -28,12 +28,12 @@ use crate::engine::{Snapshot, StateEngine};
 use crate::shared::SharedRangeState;
 use crate::sync::{AtomicU64, MARKS};
 use bytes::Bytes;
-use rangekv_model::eval::{give_up, Evaluator, View, Visitor, WriteVisitor};
+use rangekv_model::eval::{Evaluator, View, Visitor, WriteVisitor, give_up};
 use rangekv_model::statistics::StatisticsView;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// In a mark: a batch with writes to its lock keys is being written.

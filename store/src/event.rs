@@ -14,8 +14,8 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::Visitor;
 use rangekv_model::memory::MemoryCheck;
-use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::TxnRequest;
+use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::{
     EvaluatorId, RangeDescriptor, RangeId, ReplicaId, ReplySink, Request, RequestBody, StoreId,
 };

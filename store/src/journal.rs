@@ -9,7 +9,7 @@ use crate::worker::Evaluators;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::journal::{
-    lock_key_bytes, Bounds, JournalChanges, JournalFilter, JournalSource, WrittenKeysJournal,
+    Bounds, JournalChanges, JournalFilter, JournalSource, WrittenKeysJournal, lock_key_bytes,
 };
 use rangekv_proto::{RangeDescriptor, RangeId};
 use std::collections::BTreeMap;

@@ -13,7 +13,7 @@
 //! Range 0, which does not exist, stands for the store: its record 'l' names the store's raft log, and 'c' counts its splits
 //! (each u64, big-endian).
 
-use crate::codec::{get_byte, get_varint, put_varints, CorruptBytes};
+use crate::codec::{CorruptBytes, get_byte, get_varint, put_varints};
 use crate::engine::WriteBatch;
 use bytes::{BufMut, Bytes, BytesMut};
 use rangekv_model::eval::View;

@@ -10,10 +10,10 @@
 
 use bytes::Bytes;
 use rangekv_model::eval::LOCK_KEYS;
-use rangekv_proto::{varint, ReplySink};
+use rangekv_proto::{ReplySink, varint};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Token of what evaluations have noted, in the model's encoding.
 pub const NOTES: u64 = 0;

@@ -16,7 +16,7 @@
 //! An empty payload is raft's own: a new leader's first entry. Membership changes travel as raft's configuration
 //! entries, with `AdminCommand.ChangeReplicas` as their context.
 
-use crate::codec::{get_byte, get_bytes, get_varint, put_bytes, put_varint, CorruptBytes};
+use crate::codec::{CorruptBytes, get_byte, get_bytes, get_varint, put_bytes, put_varint};
 use crate::config::Config;
 use bytes::{Buf, Bytes};
 use prost::Message as _;

@@ -12,7 +12,7 @@
 
 use crate::payload::Writes;
 use bytes::Bytes;
-use rangekv_model::eval::{entries_within, merge_scan, View, Visitor, WriteVisitor};
+use rangekv_model::eval::{View, Visitor, WriteVisitor, entries_within, merge_scan};
 use rangekv_model::statistics::StatisticsView;
 use std::borrow::Borrow;
 use std::collections::BTreeMap;

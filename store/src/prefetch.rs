@@ -4,12 +4,12 @@
 //! a local read is, and the result is dropped. An evaluation is a pure function, so that changes no data. A script's
 //! `redis.log` may repeat its line.
 
-use crate::engine::unreadable::{self, briefly};
 use crate::engine::StateEngine;
+use crate::engine::unreadable::{self, briefly};
 use crate::event::ClockReading;
 use crate::reader::LocalReader;
 use bytes::Bytes;
-use rangekv_model::eval::{give_up, Txn, View, Visitor, WriteVisitor};
+use rangekv_model::eval::{Txn, View, Visitor, WriteVisitor, give_up};
 use rangekv_proto::read_index::ReadIndex;
 use rangekv_proto::{EvaluatorId, RangeId};
 use std::cell::Cell;

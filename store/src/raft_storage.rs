@@ -9,7 +9,7 @@
 use crate::backlog::RaftLogBacklog;
 use crate::codec::{get_bytes, put_bytes};
 use crate::engine::{Snapshot, StateEngine};
-use crate::log::{entry_bytes, RecoveredGroupLog};
+use crate::log::{RecoveredGroupLog, entry_bytes};
 use crate::meta::{ApplyState, MergeRole};
 use bytes::{Buf, BufMut, Bytes};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot as RaftSnapshot};

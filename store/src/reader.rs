@@ -7,8 +7,8 @@
 
 use crate::bugs::{self, Bug};
 use crate::consistent_read::ConsistentView;
-use crate::engine::unreadable::briefly;
 use crate::engine::StateEngine;
+use crate::engine::unreadable::briefly;
 use crate::event::ClockReading;
 use crate::measure::activity::ServedCommands;
 use crate::measure::load::FirstKeyView;
@@ -21,8 +21,8 @@ use rangekv_model::time_budget::used_ns;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::read_index::ReadIndex;
 use rangekv_proto::{EvaluatorId, RangeId};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Steps that an evaluation may take here, see [`Txn::with_steps`]. Other connections of the thread wait for it.
 const STEPS: u64 = 10_000;

@@ -21,9 +21,9 @@ use crate::payload::{self, WriteLimits, Writes};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message as _;
 use rangekv_model::eval::View;
+use rangekv_proto::StoreId;
 use rangekv_proto::internal::lock_record::Participant;
 use rangekv_proto::internal::{Addresses, LockRecord, ParticipantAddress};
-use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
 
 pub use rangekv_proto::TxnAttemptId as Attempt;

@@ -23,8 +23,8 @@ use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType};
 use rangekv_proto::internal::admin_command::{Change, ChangeKind, ChangeReplicas};
-use rangekv_proto::{RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use rangekv_proto::{INITIAL_INDEX, INITIAL_TERM};
+use rangekv_proto::{RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::BTreeSet;
 
 /// The end of a log, ordered as Raft compares logs: by the term of the last entry, then by its index.

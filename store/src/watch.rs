@@ -12,7 +12,7 @@
 use crate::bugs::{self, Bug};
 use bytes::Bytes;
 use rangekv_model::eval::WatchTracker;
-use rangekv_model::tenants::{tenant_of, Tenant, TenantSet};
+use rangekv_model::tenants::{Tenant, TenantSet, tenant_of};
 use rangekv_proto::RangeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;

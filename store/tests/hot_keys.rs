@@ -1,12 +1,12 @@
 //! The samples of a leader add up to what each key has cost, however its commands have come.
 
-use crate::slow_writes::{command, step, Store};
+use crate::slow_writes::{Store, command, step};
 use bytes::Bytes;
 use rangekv_model::database::Database;
 use rangekv_model::eval::SEED_STEP;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::layout::keys::decode;
-use rangekv_model_redis::{exec, reply, RedisModel};
+use rangekv_model_redis::{RedisModel, exec, reply};
 use rangekv_store::measure::activity::{ActivityEvent, ActivityLog, ServedCommands};
 use std::collections::BTreeMap;
 

@@ -11,7 +11,7 @@ use crate::halting;
 
 use alone::RANGE;
 use bytes::Bytes;
-use driven::{now, redis, Ask, Store};
+use driven::{Ask, Store, now, redis};
 use halting::Halting;
 use rangekv_model_dynamo::command::{
     DynamoCommand, ItemAction, ItemOperation, OperationExpressions, ScanPageRequest, TableInfo,

@@ -4,10 +4,10 @@
 use crate::alone;
 use crate::driven;
 
-use driven::{now, redis, Store};
+use driven::{Store, now, redis};
 use rangekv_proto::ClusterVersion;
-use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::StateEngine;
+use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::prefetch::PrefetchRequest;
 use std::sync::Arc;
 

@@ -2,9 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "real threads take real time")]
 
-use rangekv_store::engine::rocks::threads::{CompactionThreads, BACKGROUND};
-use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::StateEngine;
+use rangekv_store::engine::rocks::threads::{BACKGROUND, CompactionThreads};
+use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_testing::in_own_process;
 use std::fs;
 use std::time::{Duration, Instant};

@@ -8,11 +8,11 @@ use prost::Message as _;
 use rangekv_model::database::Database;
 use rangekv_model::eval::Evaluator;
 use rangekv_model::memory::MemoryCheck;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
-use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_model_redis::RedisModel;
-use rangekv_proto::internal::{admin_command as admin, txn_request as txn};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
+use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_proto::internal::{AdminCommand, Attempt, ParticipantAddress, TxnRequest};
+use rangekv_proto::internal::{admin_command as admin, txn_request as txn};
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
@@ -728,8 +728,8 @@ fn no_command_passes_an_earlier_one_of_its_connection() {
 }
 
 #[test]
-fn commands_behind_a_script_that_needs_other_ranges_are_refused_until_the_request_stream_begins_anew(
-) {
+fn commands_behind_a_script_that_needs_other_ranges_are_refused_until_the_request_stream_begins_anew()
+ {
     let mut store = Store::new(|_| {});
     let tokens = store.pipeline(&["EVAL return(redis.call('dbsize')) 0", "SET flag new"]);
     store.settle();

@@ -1,16 +1,16 @@
 //! Narrow scans through the span cache and the write buffer, against a plain map.
 
 use crate::halting::Halting;
-use crate::storage_support::{named, seeds, Rng};
+use crate::storage_support::{Rng, named, seeds};
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, View};
+use rangekv_model::eval::{View, continue_if};
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::span_cache::SpanCache;
 use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 type Found = Vec<(Vec<u8>, Vec<u8>)>;
 

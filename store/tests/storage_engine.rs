@@ -13,9 +13,9 @@ use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use rangekv_store::engine::{Snapshot, StateEngine, WriteBatch};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
-use storage_support::{seeds, Rng};
+use std::sync::atomic::{AtomicU64, Ordering};
+use storage_support::{Rng, seeds};
 
 type Records = BTreeMap<Bytes, Bytes>;
 
@@ -57,7 +57,7 @@ impl Crash for WithWriteBuffer {
     }
     fn crash(&mut self, rng: &mut Rng) {
         self.0.crash(rng);
-        *self = WithWriteBuffer::new(self.0 .0.clone(), rng);
+        *self = WithWriteBuffer::new(self.0.0.clone(), rng);
     }
 }
 
@@ -72,11 +72,7 @@ fn meta_key(rng: &mut Rng) -> Bytes {
 
 fn ordered(rng: &mut Rng) -> (Bytes, Bytes) {
     let (a, b) = (key(rng), key(rng));
-    if a < b {
-        (a, b)
-    } else {
-        (b, a)
-    }
+    if a < b { (a, b) } else { (b, a) }
 }
 
 fn remove_range(records: &mut Records, start: &Bytes, end: &Bytes) {
@@ -220,9 +216,11 @@ fn run(subject: &mut dyn Crash, rng: &mut Rng) {
                 // One value at a time, since the durable state may grow between two.
                 let key = key(rng);
                 let durable = engine.get_durable(&key);
-                assert!(history
-                    .iter()
-                    .any(|state| state.get(&key) == durable.as_ref()));
+                assert!(
+                    history
+                        .iter()
+                        .any(|state| state.get(&key) == durable.as_ref())
+                );
             }
             25 => {
                 snapshots.clear();

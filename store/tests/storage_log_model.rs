@@ -14,10 +14,10 @@ use rangekv_store::log::segmented::{LogConfig, LogError, SegmentedLog};
 use rangekv_store::log::{RaftLog, RecoveredGroupLog, RecoveredLog, ReplicaTombstone, SyncJob};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use storage_support::disks::{CrashDisk, Faulty};
-use storage_support::{seeds, Rng};
+use storage_support::{Rng, seeds};
 
 const GROUPS: u64 = 6;
 

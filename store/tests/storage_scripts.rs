@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::ControlFlow;
 use storage_support::disks::{CrashDisk, Faulty};
-use storage_support::script::{self, option, Subject};
+use storage_support::script::{self, Subject, option};
 
 macro_rules! scripts {
     ($run:ident: $($name:ident),* $(,)?) => {$(

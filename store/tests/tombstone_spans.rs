@@ -12,16 +12,16 @@ use crate::storage_support;
 
 use bytes::Bytes;
 use rangekv_model::eval::Visitor;
+use rangekv_store::engine::WriteBatch;
 use rangekv_store::engine::tombstone_spans::{
     RecordCallback, RecordSource, TombstoneSpans, WriteInProgress,
 };
-use rangekv_store::engine::WriteBatch;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::ControlFlow;
 use std::rc::Rc;
-use storage_support::{named, seeds, Rng};
+use storage_support::{Rng, named, seeds};
 
 /// Records and tombstones. Tombstones are never removed.
 type Map = BTreeMap<Bytes, Option<Bytes>>;
@@ -474,8 +474,8 @@ mod cost {
 mod rocks {
     use super::*;
     use rangekv_model::eval::View;
-    use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
     use rangekv_store::engine::StateEngine;
+    use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
     use rocksdb::perf::{PerfContext, PerfMetric};
     use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
     use std::time::{Duration, Instant};

@@ -6,10 +6,10 @@
 //! - sound-full-backup-stays: objects are removed only before a full backup that is verified, has no fault and was just read, oldest first. That needs no
 //!   write, so a full target can be freed.
 
-use super::{name_of, object_codec, Archive, ObjectSizes, StoredObject, REPLACED};
+use super::{Archive, ObjectSizes, REPLACED, StoredObject, name_of, object_codec};
 use crate::pb::{Object, Verification, Window};
-use crate::{time_text, Error, Result};
-use futures::{stream, StreamExt, TryStreamExt};
+use crate::{Error, Result, time_text};
+use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

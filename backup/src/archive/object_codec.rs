@@ -16,9 +16,9 @@
 use crate::pb::Object;
 use bytes::Bytes;
 use prost::Message;
-use ring::aead::{Aad, LessSafeKey, Nonce, AES_256_GCM};
-use ring::digest::{digest, SHA256, SHA256_OUTPUT_LEN};
-use ring::hkdf::{Salt, HKDF_SHA256};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
+use ring::hkdf::{HKDF_SHA256, Salt};
 
 const MAGIC: &[u8] = b"RangeKV";
 const FORMAT: u8 = 1;

@@ -1,8 +1,8 @@
 //! Finds the last restore point before one of the archive's [`deletions`].
 
-use super::points::FAR_MS;
 use super::Archive;
-use crate::{deletions, time_text, Error, Result};
+use super::points::FAR_MS;
+use crate::{Error, Result, deletions, time_text};
 use rangekv_store::clocks::OFF_MS;
 
 impl Archive {

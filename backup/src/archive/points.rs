@@ -4,10 +4,10 @@
 //! over one window finds the point for a time.
 
 use super::contents::{as_of, doubt, verifications_of};
-use super::{Archive, ObjectSizes, StoredObject, SEARCH_READS_MAX};
+use super::{Archive, ObjectSizes, SEARCH_READS_MAX, StoredObject};
 use crate::pb::{ArchivePosition, Catalog, Checksums, Object, Point, Verification, Window};
 use crate::replay::order;
-use crate::{checksums, time_text, Error, Result};
+use crate::{Error, Result, checksums, time_text};
 use rangekv_proto::ClusterVersion;
 use std::rc::Rc;
 
@@ -70,11 +70,16 @@ impl Archive {
         if let Some(at_ms) = at_ms {
             let (at, early_ms) = (time_text(at_ms), at_ms - point.time_ms);
             if early_ms > FAR_MS {
-                (self.warn)(format!("{at} lies in a gap of the backup: the last point before it is {time}, {} s earlier", early_ms / 1_000));
+                (self.warn)(format!(
+                    "{at} lies in a gap of the backup: the last point before it is {time}, {} s earlier",
+                    early_ms / 1_000
+                ));
             }
             let covers = |it: &&Window| (it.first_ms..=it.last_ms).contains(&at_ms);
             if index.windows.iter().filter(covers).count() > 1 {
-                (self.warn)(format!("the cluster's clocks have shown {at} more than once: this is the point in the longest run of points"));
+                (self.warn)(format!(
+                    "the cluster's clocks have shown {at} more than once: this is the point in the longest run of points"
+                ));
             }
         }
         if self.is_forced {

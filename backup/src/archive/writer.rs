@@ -7,20 +7,19 @@
 //! - lost-archive-stays-lost: a writer that [expects](Archive::expecting) an archive begins no other one, and gives no object a number that
 //!   it knows to have been used.
 
-use super::{name_of, object_codec, Archive, DAMAGED, MARKER, SEARCH_READS_MAX};
+use super::{Archive, DAMAGED, MARKER, SEARCH_READS_MAX, name_of, object_codec};
 use crate::deletions::DELETIONS_MAX;
 use crate::environment::BackupEnvironment;
 use crate::pb::{
     ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, PointId, Span,
     Verification, Window,
 };
-use crate::{writes, Error, Result};
+use crate::{Error, Result, writes};
 use bytes::Bytes;
 use rangekv_store::bugs::{self, Bug};
 use std::rc::Rc;
 
-const MARKER_TEXT: &str =
-    "This is a backup of a RangeKV cluster. `rangekv backup list --from` shows what it has.\n\
+const MARKER_TEXT: &str = "This is a backup of a RangeKV cluster. `rangekv backup list --from` shows what it has.\n\
     The numbered files build on each other: don't remove or change any of them.\n";
 
 /// Points that are further apart have a gap between them, and lie in different windows, ms.

@@ -14,11 +14,11 @@
 //! - ranges-tile: the counted ranges cover the keyspace exactly.
 
 use crate::environment::{BackupEnvironment, SourceCluster};
-use crate::pb::{answer, question, Barrier, Held, Led};
+use crate::pb::{Barrier, Held, Led, answer, question};
 use bytes::Bytes;
-use futures::future::{join_all, select, Either};
+use futures::future::{Either, join_all, select};
 use futures::stream::{FuturesUnordered, StreamExt};
-use rangekv_proto::{RangeDescriptor, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeDescriptor, StoreId};
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::unsafe_recovery::has_quorum;
 use std::collections::{BTreeMap, BTreeSet};

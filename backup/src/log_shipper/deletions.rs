@@ -1,9 +1,9 @@
 //! Announces each restore point to all stores, and adds their [deletions](crate::deletions) to the archive.
 
 use super::LogShipper;
-use crate::deletions::{add, DELETIONS_MAX};
+use crate::deletions::{DELETIONS_MAX, add};
 use crate::environment::CallFuture;
-use crate::pb::{answer, question, Deletion};
+use crate::pb::{Deletion, answer, question};
 use futures::future::select;
 use futures::stream::{FuturesUnordered, StreamExt};
 use rangekv_proto::StoreId;

@@ -9,18 +9,18 @@
 //! - one-timeline: a range's entries must lead, by their [hashes](payload::timeline_hash_after), from the last consistent point to the new one, through each state
 //!   of which the archive has seen something. Otherwise the cluster has gone back in time, and its timeline has *forked*.
 
-use super::consistent_point::{descriptor, ConsistentPoint};
+use super::consistent_point::{ConsistentPoint, descriptor};
 use super::sink::ArchiveSink;
 use super::spans_of;
 use crate::environment::SourceCluster;
 use crate::pb::read_entries::LogSpan;
-use crate::pb::{answer, entries, question, Led, LogPosition, ReadEntries};
-use crate::spans::{span, DisjointSpans};
+use crate::pb::{Led, LogPosition, ReadEntries, answer, entries, question};
+use crate::spans::{DisjointSpans, span};
 use crate::writes::Write;
 use crate::{Error, Result};
 use bytes::Bytes;
 use futures::future::join_all;
-use rangekv_proto::{RangeDescriptor, StoreId, INITIAL_INDEX, INITIAL_TERM};
+use rangekv_proto::{INITIAL_INDEX, INITIAL_TERM, RangeDescriptor, StoreId};
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::payload::{self, EntryPayload};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,9 +4,9 @@
 //! own locks and catalog, because a log shipper that has just begun knows those only from later on.
 
 use super::consistent_point::{ConsistentPoint, PointTaker};
-use super::{describe, entries, sink, LogShipper};
-use crate::environment::{persist, BackupEnvironment, SourceCluster, UNKNOWN_CALL};
-use crate::pb::{answer, question, Barrier, FlushPoint, FlushPoints, Held, PointId};
+use super::{LogShipper, describe, entries, sink};
+use crate::environment::{BackupEnvironment, SourceCluster, UNKNOWN_CALL, persist};
+use crate::pb::{Barrier, FlushPoint, FlushPoints, Held, PointId, answer, question};
 use crate::{Error, Result};
 use rangekv_proto::StoreId;
 use std::collections::BTreeMap;

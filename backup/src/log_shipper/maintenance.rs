@@ -6,15 +6,15 @@
 //! Invariant (nothing-builds-on-damage): once a bad object, a failed verification or a fork is known, the next point has a new full backup.
 
 use super::consistent_point::descriptor;
-use super::{failure, sink, LogShipper, DAY_MS};
+use super::{DAY_MS, LogShipper, failure, sink};
 use crate::archive::contents::{is_sound, unpruned, verifications_of};
 use crate::archive::{Archive, DAMAGED, REPLACED};
-use crate::environment::{persist, BackupEnvironment, SourceCluster};
-use crate::pb::{answer, question, Checksums, Led, Object, ReadSums, Verification};
+use crate::environment::{BackupEnvironment, SourceCluster, persist};
+use crate::pb::{Checksums, Led, Object, ReadSums, Verification, answer, question};
 use crate::spans::span;
-use crate::{checksums, time_text, Error, Result};
+use crate::{Error, Result, checksums, time_text};
 use bytes::Bytes;
-use futures::future::{maybe_done, poll_fn, try_join_all, FutureExt, LocalBoxFuture, MaybeDone};
+use futures::future::{FutureExt, LocalBoxFuture, MaybeDone, maybe_done, poll_fn, try_join_all};
 use rangekv_proto::StoreId;
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::meta;

@@ -19,24 +19,24 @@ pub mod flush_points;
 mod maintenance;
 mod sink;
 
-pub use self::consistent_point::{barrier_period_us, BARRIER_MAX_US};
+pub use self::consistent_point::{BARRIER_MAX_US, barrier_period_us};
 pub use self::sink::point_records;
 
-use self::consistent_point::{descriptor, ConsistentPoint, PointTaker};
+use self::consistent_point::{ConsistentPoint, PointTaker, descriptor};
 use self::entries::{RangeLogReader, SeenRangeStates};
 use self::maintenance::ArchiveMaintenance;
 use self::sink::ArchiveSink;
-use crate::archive::writer::{ArchiveWriter, GAP_MS};
 use crate::archive::Archive;
+use crate::archive::writer::{ArchiveWriter, GAP_MS};
 use crate::environment::{BackupEnvironment, SourceCluster};
 use crate::error::SHUT_OUT;
 use crate::pb::{
-    answer, checkpoint, question, Barrier, Checkpoint, Description, Led, Page, ReadPage, Span,
-    StoredPoints, Window,
+    Barrier, Checkpoint, Description, Led, Page, ReadPage, Span, StoredPoints, Window, answer,
+    checkpoint, question,
 };
-use crate::spans::{span, DisjointSpans};
+use crate::spans::{DisjointSpans, span};
 use crate::{Error, Result};
-use futures::future::{join_all, poll_fn, FutureExt};
+use futures::future::{FutureExt, join_all, poll_fn};
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::meta;

@@ -5,7 +5,7 @@
 //! Invariant (settled-at-each-point): a restore point ends with the new values in the locks of all transactions that are
 //! committed at its consistent point. Their `Commit` writes the same values again later.
 
-use super::consistent_point::{descriptor, ConsistentPoint};
+use super::consistent_point::{ConsistentPoint, descriptor};
 use crate::archive::writer::ArchiveWriter;
 use crate::closed_scopes;
 use crate::pb::{Catalog, Led, Span};
@@ -240,9 +240,9 @@ fn committed(memory: &BTreeMap<Bytes, Bytes>) -> Result<Vec<Write>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rangekv_proto::StoreId;
     use rangekv_proto::internal::lock_record::Packed;
     use rangekv_proto::internal::{Addresses, ParticipantAddress};
-    use rangekv_proto::StoreId;
 
     /// The record of a participant in a group over a, m and x. Each lock key comes with the participants that it needs.
     fn prepared(lock_keys: &[(&'static str, u64)]) -> (Bytes, Bytes) {

@@ -5,11 +5,11 @@
 
 use super::loader::{BulkLoader, RestoreTarget};
 use crate::archive::points::RestorePoint;
-use crate::closed_scopes::{databases, scope_of_databases, whole_cluster, STAGING_TABLE};
-use crate::pb::{order, Catalog, Scope};
+use crate::closed_scopes::{STAGING_TABLE, databases, scope_of_databases, whole_cluster};
+use crate::pb::{Catalog, Scope, order};
 use crate::replay::table_span;
-use crate::spans::{span, DisjointSpans};
-use crate::{time_text, Error, Result};
+use crate::spans::{DisjointSpans, span};
+use crate::{Error, Result, time_text};
 use rangekv_model_dynamo::keys::{self, table_end};
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_model_redis::layout::keys::DatabaseSet;

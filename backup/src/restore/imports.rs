@@ -6,7 +6,7 @@
 use super::loader::PAUSE_US;
 use crate::closed_scopes::databases;
 use crate::replay::KeyMapping;
-use crate::restore::{self, everything, table, BulkLoader, RestoreTarget};
+use crate::restore::{self, BulkLoader, RestoreTarget, everything, table};
 use crate::{Error, Result};
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::import::Phase;

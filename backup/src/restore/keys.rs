@@ -7,19 +7,19 @@
 //! - only-what-was-compared: a key whose value or expiry is no longer that of the comparison stays as it is.
 //! - sent-once: no write is sent again. A client may have removed the restored key meanwhile, as a worker takes a job.
 
-use super::{check_database, check_whole, find, RestoreObserver, RestoreTarget};
-use crate::archive::{bytes_of, Archive};
-use crate::pb::{order, restore_keys::Key, RestoreKeys};
+use super::{RestoreObserver, RestoreTarget, check_database, check_whole, find};
+use crate::archive::{Archive, bytes_of};
+use crate::pb::{RestoreKeys, order, restore_keys::Key};
 use crate::replay::{ArchiveReplay, KeyMapping};
 use crate::spans::successor;
-use crate::{time_text, verify, Error, Result};
+use crate::{Error, Result, time_text, verify};
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, EvalContext, Evaluator, Txn};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
-use rangekv_model_redis::internal::{serialized_value, InternalCommand};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, continue_if};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
+use rangekv_model_redis::internal::{InternalCommand, serialized_value};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply::{self, parse};
-use rangekv_model_redis::{glob, RedisModel};
+use rangekv_model_redis::{RedisModel, glob};
 use rangekv_store::engine::{StateEngine, WriteBatch};
 
 /// An order has at most so many keys, and ends with the value that exceeds so many bytes.

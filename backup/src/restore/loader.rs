@@ -12,28 +12,28 @@
 //!   One write of the record commits them, and any owner can then apply them without the archive.
 
 use crate::archive::points::RestorePoint;
-use crate::archive::{bytes_of, Archive, ObjectSizes};
-use crate::closed_scopes::{whole_cluster, STAGING_TABLE};
+use crate::archive::{Archive, ObjectSizes, bytes_of};
+use crate::closed_scopes::{STAGING_TABLE, whole_cluster};
 use crate::environment::{BackupEnvironment, DestinationCluster, ProgressCallback};
 use crate::load::{BYTES_MAX, RECORDS_MAX};
 use crate::pb::load::Kind;
 use crate::pb::{
-    answer, order, question, Batch, Catalog, Describe, Description, Load, Loaded, Outcome, Restore,
-    Scope, SetRestore, Span,
+    Batch, Catalog, Describe, Description, Load, Loaded, Outcome, Restore, Scope, SetRestore, Span,
+    answer, order, question,
 };
-use crate::replay::{self, table_span, ArchiveReplay, KeyMapping, ReplayedChanges};
+use crate::replay::{self, ArchiveReplay, KeyMapping, ReplayedChanges, table_span};
 use crate::spans::{span, successor};
 use crate::writes::{self, Write};
-use crate::{log_shipper, Error, Result};
+use crate::{Error, Result, log_shipper};
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
-use futures::{stream, FutureExt, StreamExt, TryFutureExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
 use prost::Message;
 use rangekv_model_redis::layout::keys;
 use rangekv_pd::keys::PLACEMENT_END;
 use rangekv_proto::StoreId;
-use rangekv_router::client::{each_range, RangeIterator};
+use rangekv_router::client::{RangeIterator, each_range};
 use rangekv_store::meta::USER_END;
 use std::collections::BTreeMap;
 
@@ -374,7 +374,10 @@ impl<'a> BulkLoader<'a> {
         self.record.cutover.clone_from(&stored.cutover);
         // record-never-goes-back: what this process has decided from its record no longer holds.
         if stored.revision > 0 && stored != self.record {
-            return Err(Error::Cluster(format!("another process was loading the {} until now, and is stopped: run this command again", self.name)));
+            return Err(Error::Cluster(format!(
+                "another process was loading the {} until now, and is stopped: run this command again",
+                self.name
+            )));
         }
         Ok(true)
     }

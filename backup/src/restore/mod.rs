@@ -17,14 +17,14 @@ pub mod table;
 
 pub use catalog::{check_whole, excluded, new_stream, tables};
 pub(crate) use catalog::{closed_databases, is_whole};
-pub use loader::{everything, silent_ms, BulkLoader, RestoreTarget};
+pub use loader::{BulkLoader, RestoreTarget, everything, silent_ms};
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, ObjectSizes, StoredObject};
 use crate::closed_scopes::{CLUSTER, STAGING_TABLE};
-use crate::pb::{order, ArchivePosition, Catalog, Description, Point, Restore, Standby};
-use crate::replay::{self, table_span, KeyMapping};
-use crate::{time_text, Error, Result};
+use crate::pb::{ArchivePosition, Catalog, Description, Point, Restore, Standby, order};
+use crate::replay::{self, KeyMapping, table_span};
+use crate::{Error, Result, time_text};
 use rangekv_model_redis::layout::keys::DATABASES_DEFAULT;
 use std::rc::Rc;
 
@@ -339,7 +339,9 @@ async fn check_empty(site: RestoreTarget<'_>, part: RestoreScope) -> Result<()> 
             "the cluster is not empty: it has {found}. Restore into an empty cluster, or restore a part beside what is there, \
              with --database or --table"
         ),
-        RestoreScope::Database { to, .. } => format!("database {to} is not empty: it has {found}. Name an empty one with --as"),
+        RestoreScope::Database { to, .. } => {
+            format!("database {to} is not empty: it has {found}. Name an empty one with --as")
+        }
     }))
 }
 

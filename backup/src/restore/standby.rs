@@ -3,14 +3,14 @@
 //! A command [begins](begin) it, and a job of the cluster [follows](follow) the archive. A promotion needs no archive, because a cluster
 //! that has one point can always reach a whole point by itself (whole-stays-whole, in `loader.rs`).
 
-use super::loader::{BulkLoader, RestoreTarget, PAUSE_US};
-use super::{check_version, close, excluded, find, finish, RestoreObserver, RestoreScope};
+use super::loader::{BulkLoader, PAUSE_US, RestoreTarget};
+use super::{RestoreObserver, RestoreScope, check_version, close, excluded, find, finish};
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, ObjectSizes};
-use crate::closed_scopes::{whole_cluster, CLUSTER};
+use crate::closed_scopes::{CLUSTER, whole_cluster};
 use crate::pb::{Restore, Standby};
 use crate::replay::KeyMapping;
-use crate::{time_text, Error, Result};
+use crate::{Error, Result, time_text};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A standby looks for a new restore point this often, µs.

@@ -4,15 +4,15 @@
 //! entries from the archive if it was complete there, and by a backfill otherwise. Deleting the table aborts its restore.
 
 use super::catalog::{self, command, ids, is_whole};
-use super::loader::{everything, silent_ms, BulkLoader, RestoreTarget};
-use super::{find, RestoreObserver, RestoreOutcome};
+use super::loader::{BulkLoader, RestoreTarget, everything, silent_ms};
+use super::{RestoreObserver, RestoreOutcome, find};
 use crate::archive::points::RestorePoint;
 use crate::archive::writer::ArchiveWriter;
 use crate::archive::{Archive, ObjectSizes};
 use crate::environment::BackupEnvironment;
 use crate::pb::{Catalog, Restore};
-use crate::replay::{table_span, ArchiveReplay, KeyMapping};
-use crate::{time_text, Error, Result};
+use crate::replay::{ArchiveReplay, KeyMapping, table_span};
+use crate::{Error, Result, time_text};
 use rangekv_model_dynamo::restore_record::{copy_of, is_defined_as, is_loading};
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::{Backfill, IndexRecord, TableRecord};

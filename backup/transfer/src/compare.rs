@@ -144,7 +144,7 @@ impl ValueSummaryPair {
         let (source, ours) = match (&self.source, &self.destination) {
             (Some(source), Some(ours)) if is_live(&source) || is_live(&ours) => (source, ours),
             (Some(source), None) if is_live(&source) => {
-                return Some("is only in the source".into())
+                return Some("is only in the source".into());
             }
             (None, Some(ours)) if is_live(&ours) => return Some("is only in RangeKV".into()),
             _ => return None,

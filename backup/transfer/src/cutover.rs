@@ -3,10 +3,10 @@
 //! The request is a part of an import's record. It lapses unless it is renewed. So a command that was interrupted causes no cut-over later.
 
 use crate::{Error, ImportCluster, Result};
-use rangekv_backup::restore::imports::{self, ImportSelection, HOLDS_MS, SILENT_MS};
-use rangekv_backup::restore::{silent_ms, BulkLoader};
+use rangekv_backup::restore::imports::{self, HOLDS_MS, ImportSelection, SILENT_MS};
+use rangekv_backup::restore::{BulkLoader, silent_ms};
 use rangekv_proto::backup::import::Phase;
-use rangekv_proto::backup::{order, Cutover, Restore};
+use rangekv_proto::backup::{Cutover, Restore, order};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

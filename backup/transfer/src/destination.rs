@@ -4,19 +4,19 @@
 //! the import's record every second, and looks for a request to cut over. One batch is under way while the next one is made.
 
 use crate::spool::Spool;
-use crate::{join, Error, ImportCluster, Result, TransferContext};
+use crate::{Error, ImportCluster, Result, TransferContext, join};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_backup::replay::ReplayedChanges;
-use rangekv_backup::restore::{everything, imports, last_database, table, BulkLoader};
+use rangekv_backup::restore::{BulkLoader, everything, imports, last_database, table};
 use rangekv_backup::writes::Write;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::load::Kind;
 use rangekv_proto::backup::{Cutover, Import, Scope};
 use rangekv_router::client::each_range;
 use std::cell::Cell;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 /// A batch ends with the record that exceeds so many bytes. Each record counts [`RECORD_BYTES`] more than it has.
@@ -158,7 +158,9 @@ impl ImportDestination<'_> {
         Self::answer(self.send(ImportIoRequest::Note))?;
         let text = match differences {
             0 => "ready for `rangekv import cutover`; following the source until then".to_owned(),
-            n => format!("{n} keys or items differ: only `rangekv import cutover --force` goes on; following the source until then"),
+            n => format!(
+                "{n} keys or items differ: only `rangekv import cutover --force` goes on; following the source until then"
+            ),
         };
         let json = serde_json::json!({ "ready": true, "keys": keys, "differences": differences });
         self.process.observer.event(&text, json);
@@ -195,7 +197,9 @@ impl ImportDestination<'_> {
             return Ok(None);
         };
         let outcome = match differences {
-            1.. if !request.force => Err(format!("{differences} keys or items differ from the source. The import has listed them; see --force")),
+            1.. if !request.force => Err(format!(
+                "{differences} keys or items differ from the source. The import has listed them; see --force"
+            )),
             _ => attempt(&request)?,
         };
         let refuse = |why: &String| {

@@ -2,30 +2,30 @@
 //!
 //! The point is first replayed into the scratch engine. So the files are of one moment, and the cluster pins nothing while they are written.
 
-use crate::{wall_ms, Error, ProgressUnit, Result, ScratchSpace, TransferContext};
-use base64::prelude::{Engine, BASE64_STANDARD};
+use crate::{Error, ProgressUnit, Result, ScratchSpace, TransferContext, wall_ms};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use flate2::write::GzEncoder;
 use md5::{Digest, Md5};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use rangekv_backup::archive::points::RestorePoint;
-use rangekv_backup::archive::{bytes_of, Archive};
+use rangekv_backup::archive::{Archive, bytes_of};
 use rangekv_backup::replay::{ArchiveReplay, KeyMapping};
 use rangekv_backup::restore::table;
 use rangekv_backup::{time_text, verify};
-use rangekv_model::eval::{continue_if, View};
+use rangekv_model::eval::{View, continue_if};
 use rangekv_model_dynamo::item_codec::decode_item;
 use rangekv_model_dynamo::keys::{is_plan, table_end, table_start};
 use rangekv_model_dynamo::value::item_size;
 use rangekv_model_redis::layout::keys::{FUNCTIONS, SLOTS};
-use rangekv_model_redis::rdb::file::{self, ExportSelection, RdbFileError, RdbFileSummary};
 use rangekv_model_redis::rdb::RdbDialect;
-use rangekv_proto::hex::hex;
+use rangekv_model_redis::rdb::file::{self, ExportSelection, RdbFileError, RdbFileSummary};
 use rangekv_proto::ClusterVersion;
+use rangekv_proto::hex::hex;
 use rangekv_router_dynamo::json::ItemSerializer;
-use rangekv_router_dynamo::transfers::{manifest_folder, ExportOutput};
-use serde_json::{json, Value as Json};
+use rangekv_router_dynamo::transfers::{ExportOutput, manifest_folder};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;

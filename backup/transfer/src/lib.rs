@@ -25,14 +25,14 @@ pub mod export;
 
 pub use compare::ComparisonResult;
 
-use rangekv_backup::restore::RestoreTarget;
 use rangekv_backup::Error as BackupError;
+use rangekv_backup::restore::RestoreTarget;
 use rangekv_model_redis::rdb::file::RdbFileError;
 use rangekv_store::engine::StateEngine;
 use serde_json::Value as Json;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::runtime::Handle;
 

@@ -4,7 +4,7 @@
 //!
 //! The files have no names, and each is closed when it has been read. They hold *frames*: when it arrived, 8 bytes | length, 4 | bytes.
 
-use crate::{wall_ms, Error, Result, StopFlag};
+use crate::{Error, Result, StopFlag, wall_ms};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;

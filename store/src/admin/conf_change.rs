@@ -121,7 +121,7 @@ impl Replica {
                     }
                 }
                 (ChangeKind::AddLearner, Some(_)) => {
-                    return Err(format!("replica {id} is a member already"))
+                    return Err(format!("replica {id} is a member already"));
                 }
                 (ChangeKind::Promote, Some(ReplicaRole::Learner)) => {
                     let last = self.raw.raft.raft_log.last_index();
@@ -149,7 +149,7 @@ impl Replica {
                     return Err(format!("replica {id} votes; demote it first"));
                 }
                 (kind, role) => {
-                    return Err(format!("{kind:?} of replica {id}, whose role is {role:?}"))
+                    return Err(format!("{kind:?} of replica {id}, whose role is {role:?}"));
                 }
             }
         }

@@ -39,11 +39,11 @@ use crate::event::ClockReading;
 use crate::meta::{self, MergeRole, MergeTombstone};
 use crate::payload;
 use crate::replica::ready::RoundOutput;
-use crate::replica::{copy_mark, Completions, ReceivedRequest, Replica, ReplicaContext};
+use crate::replica::{Completions, ReceivedRequest, Replica, ReplicaContext, copy_mark};
 use rangekv_proto::internal::{self as pb, merge_entry as step, merge_entry::Step};
 use rangekv_proto::{
-    Epoch, RangeDescriptor, RangeId, ReplicaRole, RequestError, StoreId, INITIAL_INDEX,
-    PLACEMENT_RANGE,
+    Epoch, INITIAL_INDEX, PLACEMENT_RANGE, RangeDescriptor, RangeId, ReplicaRole, RequestError,
+    StoreId,
 };
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,8 +10,8 @@ mod transfer;
 use crate::replica::{ReceivedRequest, Replica, ReplicaContext};
 use bytes::Bytes;
 use prost::Message as _;
-use rangekv_proto::internal::{admin_command::Kind, AdminCommand};
-use rangekv_proto::{internal as pb, RangeDescriptor, RequestError};
+use rangekv_proto::internal::{AdminCommand, admin_command::Kind};
+use rangekv_proto::{RangeDescriptor, RequestError, internal as pb};
 
 pub(crate) fn invalid(waiter: ReceivedRequest, why: impl Into<String>) {
     waiter.complete(Err(RequestError::Invalid(why.into())));

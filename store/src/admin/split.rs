@@ -16,11 +16,11 @@ use crate::bugs::{self, Bug};
 use crate::meta::{self, ApplyState};
 use crate::payload;
 use crate::replica::ready::RoundOutput;
-use crate::replica::{copy_mark, ReceivedRequest, Replica, ReplicaContext};
+use crate::replica::{ReceivedRequest, Replica, ReplicaContext, copy_mark};
 use bytes::Bytes;
 use rangekv_proto::internal::admin_command::Split;
 use rangekv_proto::{
-    RangeDescriptor, RangeId, ReplicaId, RequestError, INITIAL_INDEX, INITIAL_TERM,
+    INITIAL_INDEX, INITIAL_TERM, RangeDescriptor, RangeId, ReplicaId, RequestError,
 };
 
 impl Replica {

@@ -5,7 +5,7 @@ use crate::replica::{Replica, ReplicaContext};
 use bytes::Bytes;
 use prost::Message as _;
 use raft::ProgressState;
-use rangekv_proto::internal::{self as pb, admin_command::Kind, AdminCommand};
+use rangekv_proto::internal::{self as pb, AdminCommand, admin_command::Kind};
 
 impl Replica {
     /// The encoded reply, if `command` is one that any replica answers, not only the leader.

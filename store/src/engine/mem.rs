@@ -17,8 +17,8 @@ use cow::CowMap;
 use parking_lot::RwLock;
 use rangekv_model::eval::{View, Visitor};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// An engine in memory that can lose unflushed writes. It outlives the worker that uses it: the
 /// simulation keeps the `Arc`, and gives it to the next worker.

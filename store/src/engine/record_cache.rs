@@ -29,8 +29,8 @@ use rangekv_model::statistics::StatisticsView;
 use std::borrow::Borrow;
 use std::hash::{BuildHasher, Hash, Hasher};
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Longer records (key and value, bytes) are not cached. An offset in a record fits 16 bits.
 const RECORD_BYTES_MAX: usize = 4 << 10;

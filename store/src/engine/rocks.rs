@@ -20,7 +20,7 @@ pub mod threads;
 mod tuning;
 mod view;
 
-pub use open::{open_files_max, read_local_records, OpenError, RocksConfig};
+pub use open::{OpenError, RocksConfig, open_files_max, read_local_records};
 
 use super::tombstone_spans::TombstoneSpans;
 use super::{
@@ -31,13 +31,13 @@ use crate::metrics::MetricFamily;
 use bytes::Bytes;
 use compaction_throttle::CompactionThrottle;
 use file_shrinker::FileShrinker;
-use rangekv_model::eval::{continue_if, View, Visitor};
+use rangekv_model::eval::{View, Visitor, continue_if};
 use reclaim::ReclaimableSpans;
-use rocksdb::{properties, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions, DB};
+use rocksdb::{DB, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions, properties};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use threads::CompactionThreads;
 
 /// A key above every key in use. RocksDB can't compute sizes up to the end of the keyspace.

@@ -13,7 +13,7 @@
 
 mod page;
 
-use super::{is_narrow, WriteBatch, HEADER_BYTES};
+use super::{HEADER_BYTES, WriteBatch, is_narrow};
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use page::CachedPage;
@@ -23,8 +23,8 @@ use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 const SHARDS: usize = 256;
 

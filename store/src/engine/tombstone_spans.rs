@@ -21,7 +21,7 @@ use super::WriteBatch;
 use crate::sync::{AtomicU64, AtomicUsize, Mutex};
 use bytes::Bytes;
 use rangekv_model::eval::Visitor;
-use std::collections::{btree_map, BTreeMap};
+use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;

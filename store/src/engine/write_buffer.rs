@@ -25,14 +25,14 @@ use crate::sync::{AtomicU64, Mutex};
 use bytes::{Bytes, BytesMut};
 use foldhash::fast::FixedState;
 use rangekv_model::database::HEADER_BYTES;
-use rangekv_model::eval::{merge_scan, View, Visitor};
+use rangekv_model::eval::{View, Visitor, merge_scan};
 use rangekv_model::statistics::StatisticsView;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound::{Excluded, Included};
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Records are copied into blocks of this size, bytes.
 const BLOCK_BYTES: usize = 32 << 10;

@@ -27,7 +27,7 @@ mod sync_mark;
 
 use super::disk::LogDisk;
 use super::{
-    entry_bytes, RaftLog, ReadWork, RecoveredGroupLog, RecoveredLog, ReplicaTombstone, SyncJob,
+    RaftLog, ReadWork, RecoveredGroupLog, RecoveredLog, ReplicaTombstone, SyncJob, entry_bytes,
 };
 use codec::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use index::{GroupLogIndex, Segments};
@@ -36,8 +36,8 @@ use rangekv_proto::RangeId;
 use replay::LogReplayState;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use sync_mark::DurableLogMark;
 
 /// Capacity of the staging buffer that is kept between rounds, bytes.

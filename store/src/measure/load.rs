@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use rangekv_model::eval::{Evaluator, View, Visitor, WriteVisitor};
 use rangekv_model::footprint::KeyFootprint;
 use rangekv_model::statistics::StatisticsView;
-use rangekv_proto::{RangeDescriptor, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeDescriptor};
 use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;

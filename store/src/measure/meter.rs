@@ -137,8 +137,19 @@ impl LoadMeter {
         let elapsed_ms = now_ms - began_ms;
         let rate =
             |at: usize| (now[at].saturating_sub(before[at]) * 1_000 + elapsed_ms / 2) / elapsed_ms;
-        let [reads, writes, local_reads, read_work, local_writes, write_work, parts, participant_work, cross_range_per_minute, waiting_ms, pipelined] =
-            std::array::from_fn(rate);
+        let [
+            reads,
+            writes,
+            local_reads,
+            read_work,
+            local_writes,
+            write_work,
+            parts,
+            participant_work,
+            cross_range_per_minute,
+            waiting_ms,
+            pipelined,
+        ] = std::array::from_fn(rate);
         let load = TransactionLoad {
             local_reads,
             local_writes,
@@ -185,8 +196,8 @@ impl LoadMeter {
 mod tests {
     use super::*;
     use rangekv_model::database::Database;
-    use rangekv_model_redis::layout::keys::record_key;
     use rangekv_model_redis::RedisModel;
+    use rangekv_model_redis::layout::keys::record_key;
     use rangekv_proto::RangeId;
 
     /// The rates after two seconds of so many SETs, and of so many scripts of 30 steps on the keys `of_job`.

@@ -8,7 +8,7 @@ use crate::meta;
 use bytes::Bytes;
 use rangekv_model::database::Database;
 use rangekv_model::eval::Evaluator;
-use rangekv_proto::{RangeDescriptor, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeDescriptor};
 
 /// Bytes of a key that the bisection uses, after the common prefix of the bounds.
 const LOOKED_AT: usize = 16;
@@ -88,8 +88,8 @@ fn middle(engine: &dyn StateEngine, first: &[u8], last: &[u8]) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::mem::MemEngine;
     use crate::engine::WriteBatch;
+    use crate::engine::mem::MemEngine;
     use rangekv_model::eval::{EvalContext, Txn};
     use rangekv_proto::{Epoch, RangeId};
 

@@ -14,7 +14,7 @@ mod instruments;
 pub use database_lookups::DatabaseLookups;
 pub use family::{MetricFamily, MetricKind, MetricSample, MetricUnit, SampleValue};
 pub use instruments::{
-    Counter, Gauge, Histogram, HistogramSnapshot, Label, LabeledCounters, COUNTS, DURATIONS_NS,
+    COUNTS, Counter, DURATIONS_NS, Gauge, Histogram, HistogramSnapshot, Label, LabeledCounters,
 };
 use rangekv_model::eval::KeyLookupCounts;
 

@@ -20,7 +20,7 @@ use super::{LeaderState, ReceivedRequest};
 use crate::payload::Writes;
 use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{Evaluator, KeyWaitRequest, LockKeyChange, View, WaitersToWake, WOKEN};
+use rangekv_model::eval::{Evaluator, KeyWaitRequest, LockKeyChange, View, WOKEN, WaitersToWake};
 use rangekv_model::tenants::{Tenant, TenantSet};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;

@@ -20,7 +20,7 @@ use crate::log::{RaftLog, ReadWork, SharedLog};
 use crate::meta;
 use raft::eraftpb::Entry;
 use raft::{GetEntriesContext, ProgressState};
-use rangekv_proto::{RangeId, ReplicaId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::io;
 

@@ -16,7 +16,7 @@
 //! [`Txn::clear_span`]: rangekv_model::eval::Txn::clear_span
 
 use super::ready::RoundOutput;
-use super::{write_outcomes, ReceivedRequest, Replica, ReplicaContext};
+use super::{ReceivedRequest, Replica, ReplicaContext, write_outcomes};
 use crate::bugs::{self, Bug};
 use crate::consistent_read::SeqlockTable;
 use crate::metrics::Refusal;

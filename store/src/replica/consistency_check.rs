@@ -14,9 +14,9 @@ use crate::engine::FileDamage;
 use crate::event::ClockReading;
 use crate::{meta, payload};
 use raft::eraftpb::{Message, MessageType};
-use raft::{ProgressState, INVALID_INDEX};
-use rangekv_proto::internal::admin_command::{Checksum, Rebuild};
+use raft::{INVALID_INDEX, ProgressState};
 use rangekv_proto::StoreId;
+use rangekv_proto::internal::admin_command::{Checksum, Rebuild};
 
 /// A replica asks for a snapshot for so long after the last order, ns.
 const ORDER_NS: u64 = 3_000_000_000;

@@ -13,18 +13,18 @@
 //! needs a lease at evaluation, an entry proposed after it (this round's batch), or a ReadIndex
 //! round.
 
-use super::blocked_requests::{WaitDescription, PARKED_MAX};
+use super::blocked_requests::{PARKED_MAX, WaitDescription};
 use super::large_write::WholeOrChunked;
 use super::lock_table::{LockAccess, LockRequester, NEW};
 use super::read_write_set::{self, AccessTrackingView};
 use super::slow_evaluation::SlowTask;
 use super::{
-    write_outcomes, Completions, InflightProposal, LeaderState, PendingReply, ReceivedRequest,
-    Replica, ReplicaContext, WaitingRead,
+    Completions, InflightProposal, LeaderState, PendingReply, ReceivedRequest, Replica,
+    ReplicaContext, WaitingRead, write_outcomes,
 };
 use crate::bugs::{self, Bug};
-use crate::engine::unreadable::briefly;
 use crate::engine::StateEngine;
+use crate::engine::unreadable::briefly;
 use crate::measure::activity::ServedCommands;
 use crate::measure::load::FirstKeyView;
 use crate::metrics::{ReadPath, Refusal};
@@ -32,13 +32,13 @@ use crate::notices::NOTES;
 use crate::payload::{self, WriteLimits};
 use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{EvalContext, Evaluator, KeyLookupCounts, Txn, View, SEED_STEP};
+use rangekv_model::eval::{EvalContext, Evaluator, KeyLookupCounts, SEED_STEP, Txn, View};
 use rangekv_model::tenants::tenant_of;
 use rangekv_model::time_budget::used_ns;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, ReplySink, RequestBody, RequestError, StoreId};
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Further writes wait at their gateways while a range has so many bytes to replicate. A link would drop much more, and a round that
 /// logs it all might outlast the election timeout.

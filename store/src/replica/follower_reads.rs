@@ -12,7 +12,7 @@ use crate::event::ClockReading;
 use crate::reader::LocalReader;
 use crate::shared::SharedRangeState;
 use bytes::Bytes;
-use rangekv_proto::read_index::{decode_question, ReadIndex};
+use rangekv_proto::read_index::{ReadIndex, decode_question};
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -20,8 +20,8 @@ use crate::meta::{self, ApplyState};
 use crate::metrics::SnapshotEvent;
 use crate::raft_storage::SnapshotRangeInfo;
 use bytes::Bytes;
-use raft::eraftpb::Snapshot;
 use raft::Ready;
+use raft::eraftpb::Snapshot;
 use rangekv_proto::RangeId;
 use std::sync::Arc;
 

@@ -20,7 +20,7 @@ use super::lock_table::{AccessSet, LockAccess, LockHolder, LockMode as How};
 use super::pending_chunks::UnwrittenChunks;
 use super::ready::RoundOutput;
 use super::txn::{LockResolution, ParticipantId};
-use super::{write_outcomes, ReceivedRequest, Replica, ReplicaContext};
+use super::{ReceivedRequest, Replica, ReplicaContext, write_outcomes};
 use crate::consistent_read::{SeqlockTable, SeqlockWriteGuard};
 use crate::engine::{AppliedState, Snapshot};
 use crate::meta::ApplyState;

@@ -358,7 +358,7 @@ impl<W> LockTable<W> {
                         LockRequester::Attempt(attempt)
                             if is_wanted(LockHolder::Attempt(attempt)) =>
                         {
-                            return Some((own.clone(), LockHolder::Attempt(attempt)))
+                            return Some((own.clone(), LockHolder::Attempt(attempt)));
                         }
                         LockRequester::Command if seen.insert(earlier) => {
                             open.extend(waiting.touched.lock_keys.keys().map(|it| (it, *earlier)))

@@ -7,7 +7,7 @@
 //! Invariant: keys ascend within each chunk, and from chunk to chunk.
 
 use bytes::Bytes;
-use rangekv_model::eval::{merge_records, View, Visitor, WriteVisitor};
+use rangekv_model::eval::{View, Visitor, WriteVisitor, merge_records};
 use rangekv_model::statistics::StatisticsView;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -34,17 +34,17 @@
 use super::evaluate::EvaluatedCommand;
 use super::large_write::{LargeWrite, WholeOrChunked};
 use super::lock_table::{
-    AccessSet, LockAccess, LockHolder, LockMode, LockRequester, UnblockedRequest, NEW,
+    AccessSet, LockAccess, LockHolder, LockMode, LockRequester, NEW, UnblockedRequest,
 };
 use super::logical_clock::{LogicalClock, SEEDS};
 use super::pending_chunks::UnwrittenChunks;
-use super::read_write_set::{name, AccessTrackingView};
+use super::read_write_set::{AccessTrackingView, name};
 use super::txn::prepare::{ParticipantOutcome, ParticipantTask};
 use super::{LeaderState, ReceivedRequest, Replica, ReplicaContext};
 use crate::config::Config;
-use crate::engine::unreadable::{self, UnreadableRecord};
 use crate::engine::Snapshot;
-use crate::event::{is_refusable, ClockReading, OffloadedWork};
+use crate::engine::unreadable::{self, UnreadableRecord};
+use crate::event::{ClockReading, OffloadedWork, is_refusable};
 use crate::measure::activity::ServedCommands;
 use crate::meta::MergeRole;
 use crate::metrics::{Metrics, Refusal};
@@ -54,10 +54,10 @@ use crate::pending_writes::PendingWrites;
 use crate::txn_records::Attempt;
 use crate::watch::{self, WatchTable};
 use bytes::Bytes;
-use rangekv_model::eval::{EvalContext, Evaluator, Txn, SEED_STEP};
+use rangekv_model::eval::{EvalContext, Evaluator, SEED_STEP, Txn};
 use rangekv_model::footprint::KeyFootprint;
-use rangekv_model::memory::{guarded, is_safe, MemoryCheck, MemoryMeteredView};
-use rangekv_model::tenants::{tenant_of, TenantSet};
+use rangekv_model::memory::{MemoryCheck, MemoryMeteredView, guarded, is_safe};
+use rangekv_model::tenants::{TenantSet, tenant_of};
 use rangekv_model::time_budget::now_ns;
 use rangekv_proto::{
     ClusterVersion, RangeId, RequestBody, RequestError, RequestStreamTag, UserNameHash, WriteId,

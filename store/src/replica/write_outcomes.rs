@@ -18,7 +18,7 @@
 
 use super::{ReceivedRequest, Replica, ReplicaContext};
 use crate::bugs::{self, Bug};
-use crate::codec::{get_varint, put_varint, CorruptBytes};
+use crate::codec::{CorruptBytes, get_varint, put_varint};
 use crate::metrics::Refusal;
 use bytes::Bytes;
 use rangekv_proto::{RequestError, WriteId, WriteOutcome};

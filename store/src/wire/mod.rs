@@ -5,7 +5,7 @@
 mod nesting;
 
 use crate::codec::{
-    get_byte, get_bytes, get_varint, put_bytes, put_varint, put_varints, CorruptBytes,
+    CorruptBytes, get_byte, get_bytes, get_varint, put_bytes, put_varint, put_varints,
 };
 use crate::replica::quiesce::QuiescePoint;
 use bytes::{Buf, Bytes};

@@ -18,7 +18,7 @@
 //! - assignments-end: a secondary worker stops when the time by a majority's clocks is stale. The worker ticks only with all replicas, so
 //!   a secondary worker that hangs silences the store.
 
-use super::{Worker, STALL_NS};
+use super::{STALL_NS, Worker};
 use crate::event::{ClockReading, Event};
 use crate::payload;
 use crate::replica::Replica;

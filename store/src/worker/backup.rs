@@ -7,12 +7,12 @@ use super::Worker;
 use crate::bugs::{self, Bug};
 use crate::engine::AppliedState;
 use crate::log::entry_bytes;
-use crate::replica::catch_up::READ_BYTES;
 use crate::replica::Replica;
+use crate::replica::catch_up::READ_BYTES;
 use raft::eraftpb::{Entry, EntryType};
-use rangekv_proto::backup::read_entries::LogSpan;
-use rangekv_proto::backup::{entries, Entries, Held, Led, ReadEntries, ReplicaTerm};
 use rangekv_proto::RangeId;
+use rangekv_proto::backup::read_entries::LogSpan;
+use rangekv_proto::backup::{Entries, Held, Led, ReadEntries, ReplicaTerm, entries};
 use std::collections::BTreeMap;
 
 /// Yields the first entries of a log span, or says why it can't. It may wait for the disk.

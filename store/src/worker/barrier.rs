@@ -3,8 +3,8 @@
 //! Raft goes on meanwhile, and so do reads under a lease. A long barrier therefore costs no leadership. The barrier only makes it likely that
 //! nothing changes. The backup checks that by comparing two reports (held-together).
 
-use super::assignments::WaitingEvents;
 use super::Worker;
+use super::assignments::WaitingEvents;
 use crate::event::{ClockReading, Event, Inspection};
 
 /// A barrier that has begun.

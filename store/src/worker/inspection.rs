@@ -5,10 +5,10 @@
 
 use crate::engine::mem::MemEngine;
 use crate::engine::rocks::{self, OpenError};
+use crate::log::RecoveredLog;
 use crate::log::disk::FileDisk;
 use crate::log::segmented::{self, LogError};
-use crate::log::RecoveredLog;
-use crate::worker::{check_start, StartError};
+use crate::worker::{StartError, check_start};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 

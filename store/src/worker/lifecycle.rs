@@ -13,7 +13,7 @@
 //! one that comes too early is dropped.
 
 use super::quiesce::ASK_EVERY_CHECKS;
-use super::{ctx, Worker};
+use super::{Worker, ctx};
 use crate::bugs::{self, Bug};
 use crate::engine::{StagedSnapshot, WriteBatch};
 use crate::event::ClockReading;
@@ -21,10 +21,10 @@ use crate::log::{RecoveredGroupLog, ReplicaTombstone};
 use crate::meta::{self, ApplyState, MergeRole};
 use crate::metrics::{MessageDrop, Wake};
 use crate::raft_storage::{RaftStorage, SnapshotRangeInfo};
-use crate::replica::{Replica, ReplicaContext, CAMPAIGN_TRANSFER};
+use crate::replica::{CAMPAIGN_TRANSFER, Replica, ReplicaContext};
 use crate::wire::{EnvelopePayload, RaftEnvelope};
 use raft::eraftpb::{Message, MessageType};
-use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, StoreId, INITIAL_INDEX, INITIAL_TERM};
+use rangekv_proto::{INITIAL_INDEX, INITIAL_TERM, RangeDescriptor, RangeId, ReplicaId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica asks whether it is still a member after so long without a leader, ns. Asking disturbs no leader, and a removed replica
@@ -49,18 +49,18 @@ impl Worker {
         match e.payload {
             EnvelopePayload::Gone => return self.gone(now, &e),
             EnvelopePayload::AskFrozen { source, begun } => {
-                return self.report_frozen(source, e.range, begun, (from_store, e.from), e.to)
+                return self.report_frozen(source, e.range, begun, (from_store, e.from), e.to);
             }
             EnvelopePayload::Frozen { begun, index } => {
-                return self.heard_frozen(now, from_store, &e, begun, index)
+                return self.heard_frozen(now, from_store, &e, begun, index);
             }
             EnvelopePayload::Merged { target, member } => {
-                return self.was_merged(now, &e, target, member)
+                return self.was_merged(now, &e, target, member);
             }
             EnvelopePayload::Quiesce(at) => return self.told_to_quiesce(now, &e, at),
             EnvelopePayload::Wake => return self.asked_to_wake(now, &e),
             EnvelopePayload::Keepalive { .. } => {
-                return self.keepalive_from(now, from_store, &e.payload)
+                return self.keepalive_from(now, from_store, &e.payload);
             }
             EnvelopePayload::AmIMember | EnvelopePayload::Raft(_) => {}
         }

@@ -6,7 +6,7 @@
 //!
 //! Invariant durable-before-truncated (I4): no entry above the *durable* applied index is removed.
 
-use super::{quiesce, Worker};
+use super::{Worker, quiesce};
 use crate::event::ClockReading;
 use crate::meta::{self, ApplyState};
 use crate::replica::Replica;

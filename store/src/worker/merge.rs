@@ -13,7 +13,7 @@
 //! crash before would bring the range back. Then the log gets its tombstone (destroyed-in-order, I12). A store that
 //! still sends messages for the range is told that it was merged.
 
-use super::{ctx, Worker};
+use super::{Worker, ctx};
 use crate::admin::merge::stores;
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;

@@ -29,7 +29,7 @@ pub mod stall;
 mod start_check;
 
 pub use assignments::{AssignedRound, SecondaryWorker};
-pub use start_check::{check_start, StartError};
+pub use start_check::{StartError, check_start};
 
 use self::assignments::WorkerAssignments;
 use self::quiesce::PeerStores;
@@ -45,7 +45,7 @@ use crate::metrics::{MessageDrop, Refusal, SnapshotEvent, Wake};
 use crate::notices::{self, WrittenKeys};
 use crate::replica::ready::RoundOutput;
 use crate::replica::txn::OrphanedTxnAttempt;
-use crate::replica::{Completions, ReceivedRequest, Replica, ReplicaContext, NEW};
+use crate::replica::{Completions, NEW, ReceivedRequest, Replica, ReplicaContext};
 use crate::shared::StoreShared;
 use crate::timing;
 use crate::trace::RequestTraces;

@@ -9,7 +9,7 @@
 //! - The log has a tombstone of this replica: its destruction is finished.
 //! - The state says that the range was merged into another: its log gets its tombstone.
 
-use super::start_check::{check_start, StartError, STORE_GROUP};
+use super::start_check::{STORE_GROUP, StartError, check_start};
 use super::{Evaluators, EventCounts, RoundDurability, Worker, WorkerAssignments};
 use crate::clocks::ClusterClock;
 use crate::config::{Config, ElectionTimeoutSource};
@@ -23,10 +23,10 @@ use crate::timing::{ElectionTimeouts, RaftTiming};
 use crate::trace::RequestTraces;
 use bytes::Bytes;
 use raft::eraftpb::HardState;
-use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, INITIAL_INDEX, INITIAL_TERM};
+use rangekv_proto::{INITIAL_INDEX, INITIAL_TERM, RangeDescriptor, RangeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 impl Worker {
     /// A worker without replicas.

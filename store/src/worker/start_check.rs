@@ -11,7 +11,7 @@ use crate::log::{RecoveredGroupLog, RecoveredLog};
 use crate::meta::{self, ApplyState};
 use crate::payload::{self, EntryPayload};
 use rangekv_model::eval::View;
-use rangekv_proto::{RangeId, INITIAL_INDEX};
+use rangekv_proto::{INITIAL_INDEX, RangeId};
 use std::collections::BTreeSet;
 
 /// Its vote is the log's number, drawn at the store's first start. Its commit index is the least [`meta::bounds_changes`] of the state.
@@ -41,7 +41,9 @@ pub enum StartError {
         applied: u64,
     },
     /// The log has lost entries that it knows to be committed.
-    #[error("the raft log of range {range} ends at entry {last}, but entry {commit} is committed: a part of the log was lost")]
+    #[error(
+        "the raft log of range {range} ends at entry {last}, but entry {commit} is committed: a part of the log was lost"
+    )]
     LostEntries {
         /// The range whose entries are missing.
         range: RangeId,
@@ -51,10 +53,14 @@ pub enum StartError {
         commit: u64,
     },
     /// The state has no range, but the log has their entries.
-    #[error("the store has lost its state/, or the beginning of it: its disk is not mounted, or its MANIFEST was cut short")]
+    #[error(
+        "the store has lost its state/, or the beginning of it: its disk is not mounted, or its MANIFEST was cut short"
+    )]
     NoState,
     /// The state has lost writes that the log no longer has. The text says which.
-    #[error("the state engine is older than the raft log, and has lost {0}: its MANIFEST was cut short, or older files were put back")]
+    #[error(
+        "the state engine is older than the raft log, and has lost {0}: its MANIFEST was cut short, or older files were put back"
+    )]
     OldState(String),
 }
 
@@ -137,7 +143,7 @@ fn check_replica(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::{mem::MemEngine, StateEngine, WriteBatch};
+    use crate::engine::{StateEngine, WriteBatch, mem::MemEngine};
     use raft::eraftpb::Entry;
     use rangekv_proto::internal::admin_command::Split;
     use rangekv_proto::{RangeDescriptor, ReplicaId};

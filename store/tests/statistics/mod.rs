@@ -2,14 +2,14 @@
 
 mod oracle;
 
-use crate::storage_support::{named, seeds, Rng};
+use crate::storage_support::{Rng, named, seeds};
 use bytes::Bytes;
 use rangekv_model::database::Database;
-use rangekv_model::eval::{continue_if, EvalContext, Evaluator, Txn, View};
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, continue_if};
+use rangekv_model_redis::RedisModel;
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::internal::gc;
 use rangekv_model_redis::layout::{keys, value};
-use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::statistics::{StatisticsEngine, SummaryCache};
@@ -218,9 +218,10 @@ fn run(rng: &mut Rng) -> (usize, usize) {
 #[test]
 fn statistics_agree_with_a_scan() {
     let seen = Vec::from_iter(seeds(40).map(|seed| named(seed, || run(&mut Rng::new(seed)))));
-    assert!(seen
-        .iter()
-        .any(|(garbage, deferred)| *garbage > 0 && *deferred > 0));
+    assert!(
+        seen.iter()
+            .any(|(garbage, deferred)| *garbage > 0 && *deferred > 0)
+    );
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Compares a store's statistics with a scan of its records. The simulation includes this file, too.
 
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, View};
+use rangekv_model::eval::{View, continue_if};
 use rangekv_model::statistics::{RecordCounts, RecordCountsQuery, RecordSummarizer};
-use rangekv_model_redis::layout::keys::all_databases;
 use rangekv_model_redis::RedisModel;
+use rangekv_model_redis::layout::keys::all_databases;
 use rangekv_store::engine::statistics::StatisticsEngine;
 use std::collections::BTreeSet;
 

@@ -6,7 +6,7 @@
 //! outcome W1 s2          asks a store what became of it
 //! ```
 
-use super::{number, store, Cluster};
+use super::{Cluster, number, store};
 use bytes::Bytes;
 use rangekv_proto::*;
 use std::fmt::Write as _;

@@ -6,11 +6,11 @@ mod record_cache;
 use crate::engine::mem::MemEngine;
 use crate::engine::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::halting::Halting;
-use crate::sync::{explore, AtomicU64};
+use crate::sync::{AtomicU64, explore};
 use rangekv_model::eval::View;
 use record_cache::CachedEngine;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const KEY: &[u8] = b"k";
 /// Written with it. Their stripes follow that of [`KEY`], so that loom halts a write between its stripes.

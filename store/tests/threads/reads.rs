@@ -5,16 +5,16 @@ use crate::engine::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, Write
 use crate::event::ClockReading;
 use crate::reader::LocalReader;
 use crate::shared::{SharedRangeState, StoreShared};
-use crate::sync::{explore, AtomicU64};
+use crate::sync::{AtomicU64, explore};
 use crate::worker::Evaluators;
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, Visitor};
-use rangekv_proto::internal::reads::Read;
 use rangekv_proto::internal::Reads;
+use rangekv_proto::internal::reads::Read;
 use rangekv_proto::{Epoch, EvaluatorId, RangeDescriptor, RangeId};
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const RANGE: RangeId = RangeId(2);
 const NOW: ClockReading = ClockReading {

@@ -4,10 +4,10 @@
 mod tombstone_spans;
 
 use crate::engine::WriteBatch;
-use crate::sync::{explore, AtomicU64};
+use crate::sync::{AtomicU64, explore};
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tombstone_spans::{RecordCallback, RecordSource, TombstoneSpans};
 
 /// Enough tombstones for a span to be remembered.

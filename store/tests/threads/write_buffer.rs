@@ -6,11 +6,11 @@ mod buffered;
 use crate::engine::mem::MemEngine;
 use crate::engine::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::halting::Halting;
-use crate::sync::{explore, AtomicU64};
+use crate::sync::{AtomicU64, explore};
 use buffered::{BufferedEngine, MemtableLimits};
 use rangekv_model::eval::View;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const KEYS: [&[u8]; 2] = [b"k", b"l"];
 

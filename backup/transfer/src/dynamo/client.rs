@@ -2,11 +2,11 @@
 
 use super::text;
 use crate::{Error, Result, TransferContext};
+use object_store::ClientOptions;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnector};
-use object_store::ClientOptions;
-use rangekv_router_dynamo::{target_of, TARGET};
-use reqwest::header::{HeaderValue, CONTENT_TYPE};
+use rangekv_router_dynamo::{TARGET, target_of};
+use reqwest::header::{CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, Url};
 use serde_json::Value as Json;
 use std::time::{Duration, Instant};

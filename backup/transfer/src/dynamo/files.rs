@@ -2,7 +2,7 @@
 
 use super::items::{ItemLayout, ItemWriter};
 use crate::destination::{self, ImportDestination};
-use crate::export::{ObjectStoreDir, MANIFESTS};
+use crate::export::{MANIFESTS, ObjectStoreDir};
 use crate::{Error, ImportCluster, Result, TransferContext};
 use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
@@ -13,9 +13,9 @@ use rangekv_model_dynamo::value::Item;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::request::table_of_arn;
-use rangekv_router_dynamo::transfers::{Compression, ImportFormat, ImportInput, EXPORTS_FOLDER};
+use rangekv_router_dynamo::transfers::{Compression, EXPORTS_FOLDER, ImportFormat, ImportInput};
 use rangekv_router_dynamo::{access, json};
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read};
 

@@ -2,14 +2,14 @@
 //!
 //! The import is the only writer there. So it can read the old items of a batch, and then write all changes blindly.
 
-use crate::destination::{ImportDestination, BATCH_BYTES, RECORD_BYTES};
+use crate::destination::{BATCH_BYTES, ImportDestination, RECORD_BYTES};
 use crate::{Error, Result};
 use bytes::Bytes;
 use rangekv_model_dynamo::index::SecondaryIndex;
 use rangekv_model_dynamo::item_codec::{decode_item, encode_item};
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::KeySchema;
-use rangekv_model_dynamo::value::{item_size, item_values, Item, ITEM_BYTES_MAX};
+use rangekv_model_dynamo::value::{ITEM_BYTES_MAX, Item, item_size, item_values};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::json::item_json;
 use rangekv_router_dynamo::table::{check_key, layout};

@@ -5,22 +5,22 @@
 
 use super::items::{ItemLayout, ItemWriter};
 use super::stream::{DynamoStreamReader, StreamProgress};
-use super::{elements, DynamoImporter, TableImportSummary};
+use super::{DynamoImporter, TableImportSummary, elements};
 use crate::compare::{
     self, ComparisonResult, ComparisonSide, ExpiryTolerance, ValueSummary, ValueSummaryWriter,
 };
-use crate::destination::{or_refuse, ImportDestination};
+use crate::destination::{ImportDestination, or_refuse};
 use crate::spool::SpoolReader;
-use crate::{join, Error, ProgressUnit, Result};
+use crate::{Error, ProgressUnit, Result, join};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_dynamo::item_codec::encode_item;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::value::Item;
-use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::Cutover;
+use rangekv_proto::backup::import::Phase;
 use rangekv_router_dynamo::json::stored_item;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::io::BufRead;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -291,7 +291,9 @@ impl TableFollower<'_> {
                 return Ok(Ok(()));
             }
             if written > began + QUIET_WITHIN {
-                return Ok(Err(format!("the table's stream has not been quiet for {STREAM_DELAY:?} within {QUIET_WITHIN:?}. Stop its writers first")));
+                return Ok(Err(format!(
+                    "the table's stream has not been quiet for {STREAM_DELAY:?} within {QUIET_WITHIN:?}. Stop its writers first"
+                )));
             }
         }
     }

@@ -21,7 +21,7 @@ use rangekv_model_dynamo::restore_record::awaiting_import;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::define_table;
 use rangekv_router_dynamo::request::RequestParams;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 /// One run of a command.
 pub struct DynamoImporter<'a> {

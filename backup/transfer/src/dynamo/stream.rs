@@ -5,9 +5,9 @@
 use super::client::{ApiAnswer, Client};
 use super::{elements, text};
 use crate::spool::Spool;
-use crate::{join, Error, Result, TransferContext};
+use crate::{Error, Result, TransferContext, join};
 use parking_lot::Mutex;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -192,7 +192,7 @@ impl DynamoStreamsClient<'_> {
                     if exception == "ExpiredIteratorException"
                         && shard.iterator.take().is_some() =>
                 {
-                    continue
+                    continue;
                 }
                 answer => answer.map_err(lost)?,
             };

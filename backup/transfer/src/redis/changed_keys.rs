@@ -162,7 +162,9 @@ impl<'a> ChangedKeys<'a> {
         }
         if let n @ 1.. = left.differences {
             self.confirm();
-            return Err(Error::Refused(format!("{n} keys differ from the source, and the import has listed them. Replace or delete them there, or see --force")));
+            return Err(Error::Refused(format!(
+                "{n} keys differ from the source, and the import has listed them. Replace or delete them there, or see --force"
+            )));
         }
         if let (Some(first), n) = (first, left.values) {
             observer.warn(&format!("{n} keys, such as {first}, are too large or have changed too late to be compared again. See --compare"));

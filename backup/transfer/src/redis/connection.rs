@@ -225,7 +225,8 @@ impl SourceConnection {
             Some("LOADING" | "BUSY" | "NOMASTERLINK" | "MASTERDOWN" | "CLUSTERDOWN") => {
                 Error::Unavailable(text)
             }
-            kind if kind == Some("NOAUTH") || command == b"AUTH" => Error::Refused(format!("{text}. Put the password into RANGEKV_SOURCE_PASSWORD, and a user into the URL: redis://USER@HOST"
+            kind if kind == Some("NOAUTH") || command == b"AUTH" => Error::Refused(format!(
+                "{text}. Put the password into RANGEKV_SOURCE_PASSWORD, and a user into the URL: redis://USER@HOST"
             )),
             _ => Error::Refused(text),
         }

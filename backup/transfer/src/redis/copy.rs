@@ -5,8 +5,8 @@
 
 use super::changed_keys::ChangedKeys;
 use super::replica::{EvaluationResult, ScratchReplica};
-use super::topology::{moved, SourceShard};
-use super::{resp, RedisImportCounts, RedisImporter};
+use super::topology::{SourceShard, moved};
+use super::{RedisImportCounts, RedisImporter, resp};
 use crate::destination::ImportDestination;
 use crate::{Error, Result, TransferObserver};
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! The course of an import: close the destination, copy, compare or follow, and open.
 
 use super::copy::EntryCopier;
-use super::pause::{WritePause, STAYS_PAUSED};
+use super::pause::{STAYS_PAUSED, WritePause};
 use super::replication::PsyncFollower;
 use super::rescan::RescanFollower;
 use super::source::OpenedSource;

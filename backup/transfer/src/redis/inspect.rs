@@ -6,7 +6,7 @@ use super::summaries::{self, RdbSummarizer};
 use super::topology::{SourceShard, SourceTopology};
 use super::{RedisImportCounts, RedisImporter};
 use crate::compare::{self, ComparisonResult, ExpiryTolerance};
-use crate::{destination, wall_ms, Error, ImportCluster, Result, TransferContext};
+use crate::{Error, ImportCluster, Result, TransferContext, destination, wall_ms};
 use parking_lot::Mutex;
 use rangekv_backup::restore::{check_layout, imports, last_database};
 use rangekv_model_redis::import::has_command;

@@ -3,7 +3,7 @@
 //! A thread copies both into spools. After a broken connection it asks for the next byte that it lacks, so no command is missed or comes
 //! twice. It acknowledges only what is durable in the destination, so `WAIT` at the source stays true.
 
-use super::connection::{broken, SourceConnection, SourceServer};
+use super::connection::{SourceConnection, SourceServer, broken};
 use super::resp::{self, SourceReply};
 use super::topology::SourceTopology;
 use crate::spool::{Spool, SpoolReader};
@@ -263,7 +263,7 @@ impl PsyncReceiver {
             _ if *now == history => {
                 return Err(Error::Gap(format!(
                     "{host} no longer has the changes since the link broke; a larger repl-backlog-size would keep them"
-                )))
+                )));
             }
             _ => return Err(other_history(host)),
         }

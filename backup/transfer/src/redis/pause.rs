@@ -4,12 +4,12 @@
 //! `CLIENT UNPAUSE` is never sent: it would also end the pause of another import from the same server.
 
 use super::connection::{SourceConnection, SourceServer};
-use super::topology::{master_of, SourceTopology};
+use super::topology::{SourceTopology, master_of};
 use crate::{Error, Result, StopFlag};
 use parking_lot::Mutex;
 use rangekv_proto::backup::Cutover;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 /// A master has this long for each answer: writers wait meanwhile.

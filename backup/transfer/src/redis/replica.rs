@@ -3,13 +3,13 @@
 //! An import that follows its source keeps all records in the scratch engine. Otherwise it keeps only those of the value that is being
 //! loaded in chunks.
 
-use crate::destination::{ImportDestination, BATCH_BYTES, RECORD_BYTES};
 use crate::Result;
+use crate::destination::{BATCH_BYTES, ImportDestination, RECORD_BYTES};
 use bytes::Bytes;
 use rangekv_backup::replay::KeyMapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::successor;
-use rangekv_model::eval::{merge_scan, EvalContext, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::eval::{EvalContext, SEED_STEP, Txn, View, Visitor, merge_scan};
 use rangekv_model_redis::import;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::rdb::file::RdbValueChunk;

@@ -7,21 +7,21 @@
 
 use super::changed_keys::ChangedKeys;
 use super::copy::EntryCopier;
-use super::link::{other_history, ReplicationLink};
+use super::link::{ReplicationLink, other_history};
 use super::pause::{MasterConnections, PauseOptions, WritePause};
 use super::scan::SourceScanner;
-use super::source::{read_snapshot, LiveSource};
+use super::source::{LiveSource, read_snapshot};
 use super::summaries::{self, RdbSummarizer};
-use super::topology::{master_of, SourceTopology};
-use super::{resp, RedisImporter};
+use super::topology::{SourceTopology, master_of};
+use super::{RedisImporter, resp};
 use crate::compare::{ComparisonResult, ExpiryTolerance};
-use crate::destination::{or_refuse, ImportDestination};
+use crate::destination::{ImportDestination, or_refuse};
 use crate::spool::SpoolPosition;
-use crate::{wall_ms, Error, Result};
+use crate::{Error, Result, wall_ms};
 use bytes::Bytes;
 use rangekv_model_redis::types::stream::replication_forms;
-use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::Cutover;
+use rangekv_proto::backup::import::Phase;
 use std::time::{Duration, Instant};
 
 /// Without commands, the follower looks around this often.
@@ -310,7 +310,9 @@ impl<'a> PsyncFollower<'a> {
         let deadline = Instant::now() + LAST_CHANGES_MAX;
         let offsets = or_refuse!(self.offsets(&mut masters));
         if !self.reach(&offsets, Some(deadline), false)? {
-            return Ok(Err(format!("the last changes took more than {LAST_CHANGES_MAX:?}. The source takes writes again")));
+            return Ok(Err(format!(
+                "the last changes took more than {LAST_CHANGES_MAX:?}. The source takes writes again"
+            )));
         }
         if topology.is_cluster {
             or_refuse!(topology.again(server, stop));

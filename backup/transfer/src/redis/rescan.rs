@@ -3,14 +3,14 @@
 //! Only a pass during which nobody writes is exact. So the cut-over stops writes for one whole pass. Keyspace events would not spare that
 //! pass, because they can be lost.
 
+use super::RedisImporter;
 use super::copy::EntryCopier;
 use super::pause::{MasterConnections, PauseOptions, WritePause};
 use super::scan::SourceScanner;
 use super::source::LiveSource;
 use super::summaries::{self, RdbSummarizer};
-use super::RedisImporter;
 use crate::compare::{self, ComparisonResult, ExpiryTolerance};
-use crate::destination::{or_refuse, ImportDestination};
+use crate::destination::{ImportDestination, or_refuse};
 use crate::{Error, Result};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_proto::backup::Cutover;

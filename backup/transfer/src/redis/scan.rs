@@ -2,10 +2,10 @@
 //!
 //! Each key is of another moment. A key that is written meanwhile may be missed.
 
-use super::connection::{broken, SourceConnection, SourceServer};
+use super::connection::{SourceConnection, SourceServer, broken};
 use super::resp::{self, SourceReply};
 use super::topology::SourceTopology;
-use crate::{wall_ms, Error, ProgressUnit, Result, TransferContext};
+use crate::{Error, ProgressUnit, Result, TransferContext, wall_ms};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number::parse_int;

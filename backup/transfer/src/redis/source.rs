@@ -1,9 +1,9 @@
 //! Opens a source and reads its entries, whether it is a file, serves `PSYNC`, or must be scanned.
 
-use super::link::{other_history, PsyncTarget, ReplicationLink};
+use super::link::{PsyncTarget, ReplicationLink, other_history};
 use super::topology::{self, SourceTopology};
-use super::{scan, RedisImporter, RedisSource, SourceServer};
-use crate::{join, Error, ProgressUnit, Result, StopFlag, TransferContext};
+use super::{RedisImporter, RedisSource, SourceServer, scan};
+use crate::{Error, ProgressUnit, Result, StopFlag, TransferContext, join};
 use parking_lot::Mutex;
 use rangekv_model_redis::rdb::file::{self, RdbEntry};
 use serde_json::json;
@@ -170,7 +170,7 @@ impl RedisImporter<'_> {
                 histories,
             },
             (RedisSource::File(path), _) => {
-                return Ok(OpenedSource::File(std::fs::File::open(path)?))
+                return Ok(OpenedSource::File(std::fs::File::open(path)?));
             }
             (RedisSource::Server(_), None) => unreachable!("a server has a topology"),
         };

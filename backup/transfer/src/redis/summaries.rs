@@ -5,16 +5,16 @@
 use super::Options;
 use crate::compare::{ComparisonSide, ValueSummary, ValueSummaryWriter};
 use crate::destination::{ImportDestination, RecordPage};
-use crate::{join, Error, ProgressUnit, Result};
+use crate::{Error, ProgressUnit, Result, join};
 use bytes::Bytes;
 use rangekv_backup::replay::KeyMapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::successor;
 use rangekv_model::eval::{View, Visitor};
 use rangekv_model_redis::layout::keys::{self, DatabaseLayout};
+use rangekv_model_redis::rdb::RdbDialect;
 use rangekv_model_redis::rdb::digest::ValueDigest;
 use rangekv_model_redis::rdb::file::{self, DatabaseKey, ExportSelection, RdbEntry};
-use rangekv_model_redis::rdb::RdbDialect;
 use rangekv_store::engine::StateEngine;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -193,7 +193,7 @@ impl ImportedRecordsView<'_> {
         if key >= &everything().end[..] || self.error.borrow().is_some() {
             return None;
         }
-        let covers = |it: &Rc<(Bytes, RecordPage)>| &it.0[..] <= key && key < &it.1 .1[..];
+        let covers = |it: &Rc<(Bytes, RecordPage)>| &it.0[..] <= key && key < &it.1.1[..];
         let known = pages.iter().position(covers);
         let page = known.and_then(|at| pages.remove(at)).or_else(|| {
             let start = Bytes::copy_from_slice(key);

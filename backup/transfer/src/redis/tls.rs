@@ -22,7 +22,7 @@ use rustls::{
 };
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use x509_parser::prelude::{parse_x509_certificate, X509Certificate, X509Version};
+use x509_parser::prelude::{X509Certificate, X509Version, parse_x509_certificate};
 
 /// Files in PEM.
 #[derive(Clone, Debug, Default)]

@@ -269,10 +269,12 @@ mod tests {
             (nodes.replace("8-99", "8-98"), "only 16383 of 16384"),
             (nodes.replace("8-99", "8-65535"), "as slots"),
         ] {
-            assert!(masters(&nodes, "seed:1")
-                .unwrap_err()
-                .to_string()
-                .contains(expected));
+            assert!(
+                masters(&nodes, "seed:1")
+                    .unwrap_err()
+                    .to_string()
+                    .contains(expected)
+            );
         }
     }
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use rangekv_model::eval::{View, Visitor};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// An engine whose records lie in memory only. It takes no snapshots of other stores.
 #[derive(Default)]

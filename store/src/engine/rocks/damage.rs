@@ -15,13 +15,13 @@
 //! - zeroed-when-dead: a block is zeroed only if each replica whose scan needs it was replaced after the damage was found, durably, and no
 //!   older snapshot is still read.
 
-use super::{number_after, RocksEngine};
-use crate::engine::{unreadable, FileDamage, StateEngine};
+use super::{RocksEngine, number_after};
+use crate::engine::{FileDamage, StateEngine, unreadable};
 use crate::meta;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::Visitor;
-use rocksdb::{BottommostLevelCompaction, CompactOptions, ErrorKind, ReadOptions, DB};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, ErrorKind, ReadOptions};
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};

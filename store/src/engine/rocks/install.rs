@@ -11,14 +11,14 @@
 //! Invariant install-stalls-no-write: a large snapshot may add a hundred files to level 0, which one compaction of many minutes then
 //! rewrites. RocksDB's limits for that level are raised until it is done, also after a restart.
 
-use super::open::{table_options, SLOWDOWN_FILES, STOP_FILES};
+use super::open::{SLOWDOWN_FILES, STOP_FILES, table_options};
 use super::threads::BEHIND_FILES;
-use super::{damage, RocksEngine};
+use super::{RocksEngine, damage};
 use crate::engine::{
-    assert_installable, check_ascending, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch,
+    SnapshotStager, StagedSnapshot, StateEngine, WriteBatch, assert_installable, check_ascending,
 };
 use crate::fatal;
-use crate::meta::{is_user_key, USER_END};
+use crate::meta::{USER_END, is_user_key};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
@@ -26,8 +26,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 
 /// The size of a snapshot's files, bytes. It doubles with every second file, because each scan opens all files of level 0. A writer keeps
 /// its file's index and filter in memory: up to a twentieth of that size.
@@ -194,7 +194,7 @@ impl RocksEngine {
                 .filter(|it| it.level == 0)
                 .map(|it| it.size as u64),
             Err(error) => {
-                return tracing::warn!(%error, "the files of the state engine are unknown")
+                return tracing::warn!(%error, "the files of the state engine are unknown");
             }
         };
         let sizes = present.chain(coming.iter().flat_map(fs::metadata).map(|it| it.len()));

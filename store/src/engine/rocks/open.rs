@@ -6,10 +6,10 @@ use crate::engine::mem::MemEngine;
 use crate::engine::{StateEngine, WriteBatch};
 use crate::meta;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, ErrorKind, InfoLogger,
-    LruCacheOptions, Options, ReadOptions, DB,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, ErrorKind, InfoLogger,
+    LruCacheOptions, Options, ReadOptions,
 };
-use rustix::process::{getrlimit, Resource};
+use rustix::process::{Resource, getrlimit};
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -40,7 +40,9 @@ impl Default for RocksConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The directory cannot be made, read or written.
-    #[error("{path} is not usable as a data directory ({source}): check that it is a directory that this user may write to, or choose another one")]
+    #[error(
+        "{path} is not usable as a data directory ({source}): check that it is a directory that this user may write to, or choose another one"
+    )]
     Unwritable {
         /// The engine's directory.
         path: PathBuf,
@@ -56,7 +58,9 @@ pub enum OpenError {
         source: io::Error,
     },
     /// Another process uses the directory.
-    #[error("{path} is in use by another process: stop that one first, or choose another data directory ({message})")]
+    #[error(
+        "{path} is in use by another process: stop that one first, or choose another data directory ({message})"
+    )]
     Locked {
         /// The engine's directory.
         path: PathBuf,

@@ -10,7 +10,7 @@
 //! A compaction writes new files before it removes the old ones. If it finds no disk space for them, RocksDB refuses all
 //! further compactions until much more is free, and deletions free nothing. So only what fits is compacted here.
 
-use super::{view, RocksEngine};
+use super::{RocksEngine, view};
 use crate::engine::StateEngine;
 use crate::meta;
 use bytes::Bytes;
@@ -125,7 +125,7 @@ impl RocksEngine {
         let files = match self.db.live_files() {
             Ok(files) => files,
             Err(error) => {
-                return tracing::warn!(%error, "the files of the state engine are unknown")
+                return tracing::warn!(%error, "the files of the state engine are unknown");
             }
         };
         let deleting: Vec<&LiveFile> = files.iter().filter(|file| file.num_deletions > 0).collect();

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use rangekv_model::eval::KeyedVisitor;
-use rocksdb::{ReadOptions, DB};
+use rocksdb::{DB, ReadOptions};
 
 /// An iterator pays from so many keys on.
 const MERGED_KEYS_MIN: usize = 16;

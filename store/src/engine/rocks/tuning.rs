@@ -6,10 +6,10 @@
 //! - Garbage collection copies no blob while there is little garbage, or a file is damaged (damage-is-noted).
 //! - It is given no more blobs at a time than fit into half of the free space.
 
-use super::metrics::{BLOB_BYTES, BLOB_GARBAGE_BYTES};
 use super::RocksEngine;
+use super::metrics::{BLOB_BYTES, BLOB_GARBAGE_BYTES};
 use crate::engine::StateEngine;
-use rocksdb::{properties, LiveFile};
+use rocksdb::{LiveFile, properties};
 use std::sync::atomic::Ordering;
 use std::{fs, io};
 
@@ -177,8 +177,8 @@ impl RocksEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::rocks::RocksConfig;
     use crate::engine::WriteBatch;
+    use crate::engine::rocks::RocksConfig;
     use rangekv_model::eval::View;
 
     /// 320 blob files of 32 MiB.

@@ -1,15 +1,15 @@
 //! Reads and scans of RocksDB.
 
-use super::damage::DamagedFiles;
 use super::RocksEngine;
+use super::damage::DamagedFiles;
 use crate::engine::tombstone_spans::{RecordCallback, RecordSource, TombstoneSpans};
 use bytes::Bytes;
 use rangekv_model::eval::{KeyedVisitor, View, Visitor};
 use rocksdb::perf::{PerfContext, PerfMetric};
-use rocksdb::{DBRawIterator, ReadOptions, ReadTier, DB};
+use rocksdb::{DB, DBRawIterator, ReadOptions, ReadTier};
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A snapshot's reads fill the block cache up to so many bytes. A page of a query is read again and again. A whole range
 /// is read once, and its blocks would evict those that are read often.

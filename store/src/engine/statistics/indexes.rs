@@ -11,10 +11,10 @@
 
 use super::memory_index::ExpiryEntry;
 use super::prefix_stats::{self, PrefixStats};
-use super::{summaries, summary_at, StatisticsEngine};
+use super::{StatisticsEngine, summaries, summary_at};
 use crate::meta;
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, View};
+use rangekv_model::eval::{View, continue_if};
 use rangekv_model::statistics::{ElementExtent, RecordSummarizer};
 use std::collections::BTreeMap;
 

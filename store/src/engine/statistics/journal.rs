@@ -7,10 +7,10 @@
 //! Record 0 is a checkpoint with all buckets. Each later one has those that a batch has changed. A new checkpoint begins a new generation,
 //! whose records overwrite the old ones. Values are varints.
 
-use super::prefix_stats::{PrefixStats, PrefixStatsTable, END};
-use crate::codec::{get_varint, put_varint, CorruptBytes};
+use super::prefix_stats::{END, PrefixStats, PrefixStatsTable};
+use crate::codec::{CorruptBytes, get_varint, put_varint};
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, View};
+use rangekv_model::eval::{View, continue_if};
 
 /// A checkpoint is written when the records behind the last one have so many times its bytes.
 const GROWTH_MAX: usize = 4;

@@ -31,15 +31,15 @@ use bytes::Bytes;
 use journal::StatisticsJournal;
 use memory_index::MemoryExpiryIndex;
 use parking_lot::Mutex;
-use prefix_stats::{CountAccuracy, PrefixStatsTable, END};
+use prefix_stats::{CountAccuracy, END, PrefixStatsTable};
 use rangekv_model::eval::{View, Visitor};
 use rangekv_model::statistics::{RecordCounts, RecordSummarizer, RecordSummary, StatisticsView};
 use recount::PrefixRecount;
 use snapshot::SnapshotWithStats;
 use staging::CountingStager;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// So many bytes may be in memtables, where the engine's estimate of its size misses them.
 const UNFLUSHED_BYTES: u64 = 64 << 20;

@@ -3,14 +3,14 @@
 use super::indexes::DeadElementFinder;
 use super::prefix_stats::{self, CountAccuracy, END};
 use super::update::DEFERRED_BYTES;
-use super::{summaries, StatisticsEngine};
+use super::{StatisticsEngine, summaries};
 use crate::engine::Snapshot;
 use crate::meta;
 use bytes::Bytes;
 use rangekv_model::eval::continue_if;
 use rangekv_model::statistics::{RecordCounts, RecordSummary};
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// What a record and a search count in a step of a recount, beside the bytes that are read.
 const RECORD_BYTES: usize = 512;

@@ -1,9 +1,9 @@
 //! Counts a received snapshot while it arrives. Only its buckets that need index entries are read again.
 
-use super::indexes::DeadElementFinder;
-use super::prefix_stats::{self, PrefixStatsTable, END};
 use super::StatisticsEngine;
-use crate::engine::{downcast_staged, SnapshotStager, StagedSnapshot, WriteBatch};
+use super::indexes::DeadElementFinder;
+use super::prefix_stats::{self, END, PrefixStatsTable};
+use crate::engine::{SnapshotStager, StagedSnapshot, WriteBatch, downcast_staged};
 use bytes::Bytes;
 use rangekv_model::statistics::RecordSummarizer;
 use std::io;

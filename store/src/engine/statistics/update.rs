@@ -1,8 +1,8 @@
 //! One step of the statistics: it changes the table, and collects the batch that keeps the disk the same.
 
-use super::indexes::{expiry_key, garbage_key, DeadElementFinder};
+use super::indexes::{DeadElementFinder, expiry_key, garbage_key};
 use super::prefix_stats::{self, CountAccuracy, PrefixStats, PrefixStatsTable, UncountedWrite};
-use super::{summaries, StatisticsEngine, StatisticsState};
+use super::{StatisticsEngine, StatisticsState, summaries};
 use crate::engine::{Snapshot, WriteBatch};
 use bytes::Bytes;
 use rangekv_model::statistics::{RecordCounts, RecordSummary};

@@ -13,7 +13,7 @@
 //! (harmless) from the loss of something that had been synced (fatal).
 
 use super::LogError;
-use crate::codec::{put_varints, CorruptBytes};
+use crate::codec::{CorruptBytes, put_varints};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use rangekv_proto::varint::{self, put};

@@ -1,8 +1,8 @@
 //! The log's index of one group: which segments hold its live data, and how large it is. The
 //! raft storage above keeps the entries themselves.
 
-use super::entry_locations::EntryLocations;
 use super::SegmentInfo;
+use super::entry_locations::EntryLocations;
 use raft::eraftpb::HardState;
 use std::collections::{BTreeMap, VecDeque};
 

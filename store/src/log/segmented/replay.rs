@@ -10,7 +10,7 @@ use super::codec::{
 };
 use super::index::{GroupLogIndex, Segments};
 use super::sync_mark::DurableLogMark;
-use super::{entry_size, LogError, SegmentInfo};
+use super::{LogError, SegmentInfo, entry_size};
 use crate::bugs::{self, Bug};
 use crate::log::disk::LogDisk;
 use crate::log::{RecoveredGroupLog, RecoveredLog, ReplicaTombstone};
@@ -236,10 +236,10 @@ fn refuse_loss(segment: u64, bytes: &[u8], end: usize, expected: u64) -> Result<
                     segment,
                     offset: end as u64,
                     detail: format!(
-                    "record {expected} is damaged, and record {} was written after it was synced",
-                    record.sequence
-                ),
-                })
+                        "record {expected} is damaged, and record {} was written after it was synced",
+                        record.sequence
+                    ),
+                });
             }
             Some(record) => at += RECORD_HEADER_BYTES + record.payload.len(),
             None => at += 1,

@@ -12,10 +12,10 @@ use super::{LeaderTxnState, Participant};
 use crate::bugs::{self, Bug};
 use crate::txn_records::{self, Attempt};
 use bytes::Bytes;
+use rangekv_proto::internal::IdempotencyRecord;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
 use rangekv_proto::internal::txn_reply::{Replies, State};
 use rangekv_proto::internal::txn_request::Prepare;
-use rangekv_proto::internal::IdempotencyRecord;
 
 /// The ids of the transactions that have these records.
 pub(super) fn members(records: &[IdempotencyRecord]) -> Vec<Attempt> {

@@ -12,10 +12,10 @@ use crate::payload::{self, WriteLimits, Writes};
 use crate::txn_records;
 use bytes::Bytes;
 use rangekv_model::eval::Evaluator;
+use rangekv_proto::RequestError;
 use rangekv_proto::internal::lock_record::{Packed, Participant, Span};
 use rangekv_proto::internal::txn_request::Prepare;
 use rangekv_proto::internal::{IdempotencyRecord, LockRecord};
-use rangekv_proto::RequestError;
 use std::collections::BTreeMap;
 
 /// Replies of at most so many bytes in all are logged with the locks, so that they outlive their leader.

@@ -492,9 +492,10 @@ mod tests {
         fences.add(attempt(8, 1));
         assert!(fences.attempts.len() <= FENCES_MAX / 2);
         let all = (1..=FENCES_MAX as u64).map(|number| attempt(7, 2 * number));
-        assert!(all
-            .chain([attempt(8, 1)])
-            .all(|attempt| fences.has(attempt)));
+        assert!(
+            all.chain([attempt(8, 1)])
+                .all(|attempt| fences.has(attempt))
+        );
         assert!(fences.has(attempt(7, 3)));
         assert!(!fences.has(attempt(7, 2 * FENCES_MAX as u64 - 1)));
         assert!(!fences.has(attempt(9, 1)));

@@ -24,8 +24,8 @@ use super::super::{LeaderState, ReceivedRequest, Replica, ReplicaContext};
 use super::lock_records::ParticipantLocks;
 use super::speculative_run::{CommandEffect, REPLIES_BYTES_MAX};
 use super::{
-    done, encode, group_prepare, hold_readers, idempotency_records, Answer, CommandNotes,
-    Participant, ParticipantId, TxnAnchorState,
+    Answer, CommandNotes, Participant, ParticipantId, TxnAnchorState, done, encode, group_prepare,
+    hold_readers, idempotency_records,
 };
 use crate::bugs::{self, Bug};
 use crate::engine::unreadable::briefly;
@@ -37,17 +37,17 @@ use crate::pending_writes::LayeredView;
 use crate::txn_records::Attempt;
 use bytes::Bytes;
 use rangekv_model::eval::{
-    give_up, EvalContext, Evaluator, KeyLookupCounts, Txn, View, WatchTracker, BYTES_PER_STEP,
-    SEED_STEP,
+    BYTES_PER_STEP, EvalContext, Evaluator, KeyLookupCounts, SEED_STEP, Txn, View, WatchTracker,
+    give_up,
 };
 use rangekv_model::time_budget::used_ns;
+use rangekv_proto::internal::SequencerHint;
 use rangekv_proto::internal::txn_reply::{Replies, Sequenced, Tried};
 use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve, SpeculativeRun, Step};
-use rangekv_proto::internal::SequencerHint;
 use rangekv_proto::{EvaluatorId, RequestError};
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering as AtomicOrdering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering as AtomicOrdering;
 
 /// New values of one transaction in one range, bytes of keys and values.
 const WRITTEN_BYTES_MAX: usize = 256 << 20;
@@ -315,7 +315,9 @@ impl ParticipantTask {
         let written = payload::size(&all);
         if written > WRITTEN_BYTES_MAX {
             let mib = WRITTEN_BYTES_MAX >> 20;
-            let why = format!("a transaction may write {mib} MiB in one range, this one wants to write {written} bytes");
+            let why = format!(
+                "a transaction may write {mib} MiB in one range, this one wants to write {written} bytes"
+            );
             return TxnStepEffect::Impossible(why);
         }
         let closed = [&self.before.closed[..], &touched.spans].concat();

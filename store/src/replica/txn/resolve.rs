@@ -13,7 +13,7 @@
 use super::super::large_write::{LargeWritePurpose, WriteChunks};
 use super::super::lock_table::LockHolder;
 use super::super::{ReceivedRequest, Replica, ReplicaContext};
-use super::{done, encode, Answer, ParticipantId, TxnLock};
+use super::{Answer, ParticipantId, TxnLock, done, encode};
 use crate::bugs::{self, Bug};
 use crate::metrics::Ending;
 use crate::notices::NOTES;
@@ -22,10 +22,10 @@ use crate::txn_records::{self, Attempt};
 use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::View;
+use rangekv_proto::ParticipantVotes;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
 use rangekv_proto::internal::txn_reply::{Replies, State};
 use rangekv_proto::internal::{LockRecord, ParticipantAddress};
-use rangekv_proto::ParticipantVotes;
 use std::cmp::Ordering;
 
 /// The resolution of a participant's locks.

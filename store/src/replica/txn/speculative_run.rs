@@ -15,7 +15,7 @@ use crate::bugs::{self, Bug};
 use crate::payload::Writes;
 use crate::pending_writes::LayeredView;
 use bytes::Bytes;
-use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, WatchTracker, SEED_STEP};
+use rangekv_model::eval::{EvalContext, Evaluator, SEED_STEP, Txn, View, WatchTracker};
 use rangekv_proto::internal::txn_request::SpeculativeRun;
 use std::ops::Bound;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //! over HTTP/1.1 with one connection per client. Requests carry an Authorization header like an
 //! SDK's, but without a valid signature.
 
-use super::task_driver::{BenchClient, FailedRequest, CONNECT_DEADLINE};
+use super::task_driver::{BenchClient, CONNECT_DEADLINE, FailedRequest};
 use super::workload::Op;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -10,7 +10,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

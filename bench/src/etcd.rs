@@ -1,7 +1,7 @@
 //! The same loads on etcd: Put, Txn and linearizable Range over gRPC. Clients share HTTP/2 connections,
 //! as etcd's own clients do.
 
-use super::task_driver::{BenchClient, FailedRequest, CONNECT_DEADLINE};
+use super::task_driver::{BenchClient, CONNECT_DEADLINE, FailedRequest};
 use super::workload::Op;
 use bytes::Bytes;
 use rangekv_proto::etcd::kv_client::KvClient;

@@ -3,8 +3,8 @@
 //! A chooser is a pure function of its seed: the same seed gives the same sequence.
 
 use super::BenchArgs;
-use rand::rngs::SmallRng;
 use rand::RngExt;
+use rand::rngs::SmallRng;
 
 /// How requests spread over the keys.
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]

@@ -33,7 +33,7 @@ use keys::KeyDistribution;
 use pace::{RequestPacer, StopCondition};
 use report::Report;
 use results::BenchResults;
-use rustix::time::{clock_gettime, ClockId};
+use rustix::time::{ClockId, clock_gettime};
 use std::fmt::Display;
 use std::io::Write;
 use std::net::{SocketAddr, ToSocketAddrs};

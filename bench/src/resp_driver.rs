@@ -9,14 +9,14 @@
 //! run can therefore measure a failover instead of ending with it.
 
 use super::cluster::SlotOwners;
-use super::pace::{nanos, AdmittedRequest, RequestPacer};
+use super::pace::{AdmittedRequest, RequestPacer, nanos};
 use super::resp::{ReplyScanner, RespReplyKind};
 use super::results::BenchResults;
 use super::task_driver::CONNECT_DEADLINE;
 use super::workload::{Op, RequestGenerator};
 use rustix::buffer::spare_capacity;
-use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::Timespec;
+use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::fd::OwnedFd;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::collections::VecDeque;
@@ -549,8 +549,8 @@ fn connect_nonblocking(endpoint: SocketAddr) -> io::Result<Socket> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::pace::StopCondition;
     use super::super::BenchArgs;
+    use super::super::pace::StopCondition;
     use super::*;
     use std::net::{TcpListener, TcpStream};
 
@@ -659,7 +659,9 @@ mod tests {
         // One node has all values, the other has none.
         let full = serve(|_| Some(b"$2\r\nhi\r\n"));
         let empty = serve(|_| Some(b"$-1\r\n"));
-        let nodes = format!("a {full} master - 0 0 1 connected 0-8191\nb {empty} master - 0 0 2 connected 8192-16383");
+        let nodes = format!(
+            "a {full} master - 0 0 1 connected 0-8191\nb {empty} master - 0 0 2 connected 8192-16383"
+        );
         let owners = SlotOwners::parse(&nodes, full).unwrap();
         let key = |n| format!("key:{n:012}");
         let slot_of = |n| rangekv_model::slots::slot(key(n).as_bytes());

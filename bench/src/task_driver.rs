@@ -4,10 +4,10 @@
 //! Tokio's timer has a resolution of 1 ms. An open loop may therefore send a request up to 1 ms
 //! after it was due, and this delay counts as latency.
 
-use super::pace::{nanos, AdmittedRequest, RequestPacer};
+use super::ThreadBody;
+use super::pace::{AdmittedRequest, RequestPacer, nanos};
 use super::results::BenchResults;
 use super::workload::{Op, RequestGenerator};
-use super::ThreadBody;
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::rc::Rc;

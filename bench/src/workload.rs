@@ -6,8 +6,8 @@
 //! Commands on strings spread over `keys` keys. Commands on collections spread over the same number
 //! of elements in `collections` collections: element `n` belongs to collection `n % collections`.
 
-use super::keys::KeyChooser;
 use super::BenchArgs;
+use super::keys::KeyChooser;
 use bytes::Bytes;
 use clap::ValueEnum;
 use rand::rngs::SmallRng;

@@ -5,7 +5,7 @@ use anyhow::{Context, Error};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use rangekv_net::tls::{Principal, Role};
-use rangekv_runtime::secure::dir::{stem, SecureDir, CA, DYNAMO_CREDENTIALS, REDIS_PASSWORD};
+use rangekv_runtime::secure::dir::{CA, DYNAMO_CREDENTIALS, REDIS_PASSWORD, SecureDir, stem};
 use rangekv_runtime::secure::issue_certs::{self, AUTHORITY_DAYS, DAYS, OWN_HOSTS};
 use rangekv_runtime::with_causes;
 use std::path::PathBuf;
@@ -143,7 +143,10 @@ Next, for each node: rangekv cert create-node {0} NAME HOST --out OTHER",
         CertCommand::RetireCa { dir } => {
             let dir = SecureDir(dir);
             let count = issue_certs::retire_authorities(&dir)?;
-            format!("{} holds the newest authority alone ({count} removed). Copy it to every node and client.", dir.path(CA).display())
+            format!(
+                "{} holds the newest authority alone ({count} removed). Copy it to every node and client.",
+                dir.path(CA).display()
+            )
         }
     })
 }
@@ -183,7 +186,9 @@ impl CertificateArgs {
         }
         for (name, before) in secrets {
             if before.is_some() && before != out.read(name).ok() {
-                text += &format!("\nWarning: {name} differed, and is replaced by the authority's copy. Check that the cluster uses that one");
+                text += &format!(
+                    "\nWarning: {name} differed, and is replaced by the authority's copy. Check that the cluster uses that one"
+                );
             }
         }
         Ok(text)

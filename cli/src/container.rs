@@ -2,13 +2,13 @@
 //! address in a file, where a health check and `rangekv ctl` find it.
 
 use crate::terminal::output;
-use rustix::fs::{chownat, openat, AtFlags, Dir, Gid, Mode, OFlags, Uid};
+use rustix::fs::{AtFlags, Dir, Gid, Mode, OFlags, Uid, chownat, openat};
 use rustix::io::Errno;
 use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::net::TcpStream;
-use std::os::unix::fs::{fchown, MetadataExt};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -6,12 +6,12 @@
 
 use super::DemoArgs;
 use crate::terminal::output;
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use rangekv_net::dial::Dialer;
 use rangekv_net::tls::TlsContext;
 use rangekv_runtime::options::ENDS_WITH_PARENT;
-use rangekv_runtime::options::{NodeOptions, CACHE_BYTES_MIN};
-use rangekv_runtime::secure::dir::{SecureDir, CA, REDIS_PASSWORD};
+use rangekv_runtime::options::{CACHE_BYTES_MIN, NodeOptions};
+use rangekv_runtime::secure::dir::{CA, REDIS_PASSWORD, SecureDir};
 use rangekv_runtime::secure::issue_certs;
 use rangekv_runtime::with_causes;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The cluster serves within this, or something is wrong.
 const START_MAX: Duration = Duration::from_secs(30);
@@ -103,7 +103,9 @@ async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<DemoStore>) -> anyh
     let is_used =
         |target: &&String| Path::new(target).join("README").exists() && !dir.join("n1").exists();
     if let Some(target) = args.backup_to.as_ref().filter(is_used) {
-        bail!("--backup-to '{target}' holds the backup of another cluster: name a new directory, or that demo's --data-dir");
+        bail!(
+            "--backup-to '{target}' holds the backup of another cluster: name a new directory, or that demo's --data-dir"
+        );
     }
     let ports = choose_ports(args, dir)?;
     let probe = if args.secure {
@@ -177,7 +179,9 @@ fn choose_ports(args: &DemoArgs, dir: &Path) -> anyhow::Result<Vec<DemoStorePort
         let listeners = match bound.collect::<Result<Vec<_>, _>>() {
             Ok(listeners) => listeners,
             Err(error) => {
-                output::note(format_args!("{what} ports from {base} on are not all free ({error}); taking others (see {flag})"));
+                output::note(format_args!(
+                    "{what} ports from {base} on are not all free ({error}); taking others (see {flag})"
+                ));
                 let free = (0..nodes).map(|_| TcpListener::bind(("127.0.0.1", 0)));
                 free.collect::<Result<_, _>>()?
             }

@@ -5,11 +5,11 @@
 //! with `rangekv start --join`.
 
 use super::secure::SecureArgs;
-use super::start::{entries, given, hide_env_value, StartOptions};
+use super::start::{StartOptions, entries, given, hide_env_value};
 use super::trace::TraceArgs;
 use crate::container::UnixUser;
-use crate::terminal::address::{self, Address};
 use crate::terminal::UsageError;
+use crate::terminal::address::{self, Address};
 use clap::Args;
 use rangekv_net::listen::ListenAddress;
 use rangekv_node::identity::{FirstStartMode, SeedAddresses};

@@ -1,9 +1,9 @@
 //! The flags for a node's security, which `rangekv start` and `rangekv pd` share.
 
 use clap::Args;
+use rangekv_runtime::secure::SecureOptions;
 use rangekv_runtime::secure::access::PublicEndpoint;
 use rangekv_runtime::secure::dir::SecureDir;
-use rangekv_runtime::secure::SecureOptions;
 use std::path::PathBuf;
 
 const HEADING: &str = "Security";

@@ -1,8 +1,8 @@
 //! `--otlp-endpoint` and `--trace-sample`, of all commands that run a node.
 
 use super::start::given;
-use crate::terminal::address;
 use crate::terminal::UsageError;
+use crate::terminal::address;
 use clap::Args;
 use rangekv_runtime::trace::TraceOptions;
 
@@ -113,14 +113,26 @@ mod tests {
     #[test]
     fn refusals_quote_what_was_typed() {
         for (endpoint, sample, said) in [
-            ("10.0.0.9:4317", "", "'10.0.0.9:4317': expected http://host:port"),
-            ("https://c:4317", "", "'https://c:4317': expected http://host:port, for example http://10.0.0.9:4317; there is no TLS"),
+            (
+                "10.0.0.9:4317",
+                "",
+                "'10.0.0.9:4317': expected http://host:port",
+            ),
+            (
+                "https://c:4317",
+                "",
+                "'https://c:4317': expected http://host:port, for example http://10.0.0.9:4317; there is no TLS",
+            ),
             ("http://collector", "", "'http://collector'"),
             ("http://c:4317/v1/traces", "", "'http://c:4317/v1/traces'"),
             ("http://c:4317", "2", "'2': expected a share from 0 to 1"),
             ("http://c:4317", "1%", "'1%'"),
             ("http://c:4317", "NaN", "'NaN'"),
-            ("", "0.5", "'0.5': nothing is traced without --otlp-endpoint"),
+            (
+                "",
+                "0.5",
+                "'0.5': nothing is traced without --otlp-endpoint",
+            ),
         ] {
             let refused = plan(endpoint, sample).unwrap_err();
             assert!(refused.contains(said), "{endpoint} {sample}: {refused}");

@@ -1,7 +1,7 @@
 //! The process's clocks. The pure crates have none: time is an argument there.
 
 use rangekv_store::event::ClockReading;
-use rustix::time::{clock_gettime, ClockId};
+use rustix::time::{ClockId, clock_gettime};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The present moment.

@@ -35,7 +35,9 @@ impl AllowedOrigins {
             }
             let site = typed.strip_suffix('/').unwrap_or(typed);
             if host(site).is_none() {
-                return Err(format!("'{typed}' is no site of web pages: expected *, or a scheme and a host without a path, such as https://app.example.com"));
+                return Err(format!(
+                    "'{typed}' is no site of web pages: expected *, or a scheme and a host without a path, such as https://app.example.com"
+                ));
             }
             sites.push(site.to_owned());
         }

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use rangekv_proto::UserNameHash;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Work runs for so long between two checks of its share, ns.

@@ -5,7 +5,7 @@
 //!
 //! Invariant: no write begins before the one before it has ended. So a write that was given up never replaces a later one.
 
-use crossbeam::channel::{bounded, Receiver, RecvTimeoutError};
+use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 use rangekv_node::world::DataDirFiles;
 use std::collections::BTreeMap;

@@ -36,18 +36,20 @@ impl LineWriter {
     ) -> std::io::Result<Arc<Self>> {
         let writer = Arc::<Self>::default();
         let this = writer.clone();
-        super::spawn_thread(name, move || loop {
-            let mut queue = this.queue.lock();
-            let Some(line) = queue.lines.pop_front() else {
-                queue.is_behind = false;
-                this.changed.wait(&mut queue);
-                continue;
-            };
-            queue.bytes -= line.len();
-            drop(queue);
-            write(&line);
-            this.queue.lock().written += 1;
-            this.changed.notify_all();
+        super::spawn_thread(name, move || {
+            loop {
+                let mut queue = this.queue.lock();
+                let Some(line) = queue.lines.pop_front() else {
+                    queue.is_behind = false;
+                    this.changed.wait(&mut queue);
+                    continue;
+                };
+                queue.bytes -= line.len();
+                drop(queue);
+                write(&line);
+                this.queue.lock().written += 1;
+                this.changed.notify_all();
+            }
         })?;
         Ok(writer)
     }

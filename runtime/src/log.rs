@@ -6,7 +6,7 @@ use crate::service_manager::replace_stream;
 use clap::ValueEnum;
 use parking_lot::Mutex;
 use rangekv_node::metadata::MetadataCache;
-use rangekv_proto::settings::{SettingValues, LOG_LEVEL};
+use rangekv_proto::settings::{LOG_LEVEL, SettingValues};
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::{AsRawFd, RawFd};
@@ -17,7 +17,7 @@ use std::time::Duration;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{reload, EnvFilter, Layer, Registry};
+use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
 /// The longest wait for lines to be written.
 const FLUSH_MAX: Duration = Duration::from_millis(500);

@@ -19,7 +19,7 @@ use crate::procfs;
 use rangekv_model::memory::{EvaluationMemory, MemoryCheck};
 use rangekv_model_redis::reply;
 use rangekv_net::frame::FRAME_BYTES;
-use rangekv_proto::reservation::{copies, MemoryPool, Reservation};
+use rangekv_proto::reservation::{MemoryPool, Reservation, copies};
 use rangekv_proto::{ReplySink, RequestError};
 use rangekv_store::metrics::{Metrics, Refusal};
 use std::cell::Cell;

@@ -6,15 +6,15 @@
 use bytes::{Bytes, BytesMut};
 use rangekv_proto::{ReplySink, Response};
 use rangekv_router::stores::StoreSender;
-use rangekv_router_redis::pubsub::events::EventForwarder;
 use rangekv_router_redis::pubsub::PubSubHub;
 use rangekv_router_redis::pubsub::PubSubRequest;
-use rangekv_store::notices::{WriteNotifier, NOTES, TAKEN_OVER, WRITTEN};
+use rangekv_router_redis::pubsub::events::EventForwarder;
+use rangekv_store::notices::{NOTES, TAKEN_OVER, WRITTEN, WriteNotifier};
 use rangekv_store::shared::StoreShared;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc::{channel, Receiver, RecvTimeoutError, Sender};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 /// Most bytes of waiting notices.

@@ -13,9 +13,9 @@ use rangekv_proto::{PeerCall, ReplySink, RequestError, StoreId};
 use rangekv_router_redis::pubsub::PubSubHub;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{channel, Receiver, Sender};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 /// Messages handed out before their senders are told.
 const BATCH_MAX: usize = 256;

@@ -29,11 +29,7 @@ const MEASURE_NS: u64 = 1_000_000_000;
 
 /// The least rate of a snapshot, bytes per second. It may wait unless its range is at risk.
 pub fn least_rate(may_wait: bool) -> u64 {
-    if may_wait {
-        RATE_MIN
-    } else {
-        RATE_AT_RISK
-    }
+    if may_wait { RATE_MIN } else { RATE_AT_RISK }
 }
 
 /// Limits the bytes per second of background work, at a rate that follows the clients' load.

@@ -2,17 +2,17 @@
 
 use super::fair_share::WorkOwner;
 use super::memory::MemoryMonitor;
-use super::transport::{LinkIndex, Transport, FRONTENDS};
+use super::transport::{FRONTENDS, LinkIndex, Transport};
 use super::worker_threads::disk_reads::DiskWaitTime;
 use super::worker_threads::evaluation_pool::EvaluationPool;
 use super::worker_threads::mailbox::Mailbox;
 use crate::clock;
 use bytes::Bytes;
 use rangekv_model::memory::MemoryCheck;
-use rangekv_node::placement::heartbeat::HeartbeatTrigger;
 use rangekv_node::placement::PlacementServer;
+use rangekv_node::placement::heartbeat::HeartbeatTrigger;
 use rangekv_node::sequencer::SequencerMailbox;
-use rangekv_proto::internal::{reads::Read, Reads, ReadsReply};
+use rangekv_proto::internal::{Reads, ReadsReply, reads::Read};
 use rangekv_proto::read_index::ReadIndex;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
@@ -20,7 +20,7 @@ use rangekv_proto::{
 };
 use rangekv_router::stores::{OutgoingCall, StoreSender};
 use rangekv_router::txn::snapshot_read;
-use rangekv_store::event::{is_refusable, ClockReading};
+use rangekv_store::event::{ClockReading, is_refusable};
 use rangekv_store::prefetch::PrefetchRequest;
 use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::{PeerLiveness, StoreShared};

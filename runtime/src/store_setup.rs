@@ -3,16 +3,16 @@
 
 use super::export_process::ExportRunner;
 use super::fair_share;
-use super::memory::{warn_of_small_cache, MemoryBudgets, MemoryMonitor};
+use super::memory::{MemoryBudgets, MemoryMonitor, warn_of_small_cache};
 use super::notices;
 use super::options::NodeOptions;
 use super::pubsub::InboundPubSub;
-use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
+use super::rate_limiter::{RATE_MAX, RATE_MIN, RateLimiter};
 use super::running_node::RunningNode;
-use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
+use super::snapshots::receive::SnapshotReceiver;
 use super::store_sender::NodeStoreSender;
-use super::transport::{Transport, FRONTENDS, MAIN, REPORTS};
+use super::transport::{FRONTENDS, MAIN, REPORTS, Transport};
 use super::worker_threads::ballast::Ballast;
 use super::worker_threads::catch_up::CatchUpThreads;
 use super::worker_threads::disk_reads::PrefetchQueue;
@@ -20,7 +20,7 @@ use super::worker_threads::disk_space::{self, DiskSpaceMonitor};
 use super::worker_threads::driver::{self, WorkerDriver};
 use super::worker_threads::evaluation_pool::EvaluationPool;
 use super::worker_threads::log_sync::LogSyncThreads;
-use super::worker_threads::mailbox::{mailbox, Mailbox, MailboxLimits, MailboxReceiver};
+use super::worker_threads::mailbox::{Mailbox, MailboxLimits, MailboxReceiver, mailbox};
 use super::worker_threads::open_store::{self, OpenedStore};
 use super::worker_threads::pool::WorkerPool;
 use super::worker_threads::round::RoundContext;
@@ -30,7 +30,7 @@ use super::world::{RealMachine, RealWorld};
 use crate::clock;
 use crate::trace::Tracer;
 use anyhow::Context;
-use crossbeam::channel::{unbounded, Receiver};
+use crossbeam::channel::{Receiver, unbounded};
 use rangekv_model_redis::script::busy;
 use rangekv_net::poll::ports::{PollRegistrar, PolledSockets};
 use rangekv_node::identity::membership::Membership;
@@ -41,7 +41,7 @@ use rangekv_node::{Node, NodeParts, Task};
 use rangekv_pd::state::StoreRole;
 use rangekv_router_redis::pubsub::PubSubHub;
 use rangekv_router_redis::server::ThreadResources;
-use rangekv_router_redis::settings::{events, SettingValues, BUSY_AFTER};
+use rangekv_router_redis::settings::{BUSY_AFTER, SettingValues, events};
 use rangekv_store::metrics::Metrics;
 use rangekv_store::reader::LocalReader;
 use rangekv_store::worker::Worker;
@@ -255,9 +255,11 @@ fn start_sequencer(
 ) -> std::io::Result<()> {
     let (mailbox, mut first) = (stores.sequencer.clone(), None);
     let mut driver = SequencerDriver::new(node, mailbox, move || stores.unix_micros());
-    super::spawn_thread("sequencer", move || loop {
-        let wait = driver.turn(first.into_iter().chain(mail.try_iter()));
-        first = mail.recv_timeout(wait).ok();
+    super::spawn_thread("sequencer", move || {
+        loop {
+            let wait = driver.turn(first.into_iter().chain(mail.try_iter()));
+            first = mail.recv_timeout(wait).ok();
+        }
     })
 }
 

@@ -1,6 +1,6 @@
 //! What a node gets from a real process: tokio, gRPC, and the threads and gauges of its store.
 
-use super::rate_limiter::{least_rate, RateLimiter};
+use super::rate_limiter::{RateLimiter, least_rate};
 use super::transport::Transport;
 use super::worker_threads::disk_space::DiskSpaceMonitor;
 use super::worker_threads::mailbox::Mailbox;
@@ -22,8 +22,8 @@ use rangekv_proto::internal::{CtlRequest, ProbeRequest};
 use rangekv_proto::{RangeId, ReplySink, StoreId};
 use rangekv_store::event::{ClockReading, Event};
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tonic::{Request, Response, Status};

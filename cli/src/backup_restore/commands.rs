@@ -7,19 +7,19 @@ use crate::ctl::table::{bytes, duration, table};
 use crate::import_export::terminal::finish;
 use crate::terminal::UsageError;
 use futures::future::join_all;
-use rangekv_backup::archive::contents::{verifications_of, ArchiveContents};
-use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::archive::Archive;
+use rangekv_backup::archive::contents::{ArchiveContents, verifications_of};
+use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::environment::{ProgressCallback, SourceCluster};
 use rangekv_backup::log_shipper::{self, LogShipper, Settings};
 use rangekv_backup::restore::{self, RestoreOutcome, RestoreScope};
 use rangekv_backup::verify;
-use rangekv_backup::{time_text, Error, Result};
+use rangekv_backup::{Error, Result, time_text};
+use rangekv_proto::StoreId;
 use rangekv_proto::backup::{
-    answer, order, question, ContinuousBackup, Describe, Description, Window,
+    ContinuousBackup, Describe, Description, Window, answer, order, question,
 };
 use rangekv_proto::internal::StoreAddress;
-use rangekv_proto::StoreId;
 use rangekv_router_dynamo::request::check_table_name;
 use rangekv_router_dynamo::table::layout;
 use rangekv_runtime::backup_io::remote::RemoteCluster;
@@ -28,7 +28,7 @@ use rangekv_runtime::backup_io::world::TokioEnvironment;
 use rangekv_runtime::clock;
 use rangekv_runtime::with_causes;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
@@ -442,7 +442,9 @@ async fn verify(
     let (mut text, mut json) = contents_report(from, &contents);
     let [sound, incomplete] = verify_tables(common, from).await?;
     for id in &incomplete {
-        text += &format!("\nThe table backup {id} is incomplete: it is being copied or deleted, or has lost its last objects.");
+        text += &format!(
+            "\nThe table backup {id} is incomplete: it is being copied or deleted, or has lost its last objects."
+        );
     }
     let needed = contents.listing.range(contents.first_needed()..);
     let numbers = Vec::from_iter(needed.map(|(number, _)| number));
@@ -474,7 +476,9 @@ async fn verify(
             verify::verify_deep(&archive, &contents, (&engine, &layout), &progress).await?;
         let time = time_text(checked.time_ms);
         let (keys, items, entries) = (checked.keys, checked.items, checked.entries);
-        text += &format!("\nThe point of {time} has {keys} keys, {items} items and {entries} entries of indexes, all sound.");
+        text += &format!(
+            "\nThe point of {time} has {keys} keys, {items} items and {entries} entries of indexes, all sound."
+        );
         if let Some(names) = &checked.excluded {
             text +=
                 &format!(" Not checked, because an import or a restore was loading it: {names}.");

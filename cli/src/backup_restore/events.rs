@@ -9,9 +9,9 @@ use serde_json::json;
 /// Accepts the id of an event.
 pub fn id(typed: &str) -> Result<u32, &'static str> {
     let id = u32::from_str_radix(typed, 16);
-    id.map_err(|_| {
-        "expected an event of `rangekv backup list`, such as 5f0c21d7; for a time, use --at"
-    })
+    id.map_err(
+        |_| "expected an event of `rangekv backup list`, such as 5f0c21d7; for a time, use --at",
+    )
 }
 
 /// Appends the events to a report.

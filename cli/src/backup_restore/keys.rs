@@ -6,13 +6,13 @@ use super::progress::ProgressDisplay;
 use crate::import_export::terminal::with_scratch;
 use crate::terminal::output;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::restore::keys::{KeyRestore, KeyRestoreState};
 use rangekv_backup::restore::RestoreTarget;
-use rangekv_backup::{time_text, Error, Result};
+use rangekv_backup::restore::keys::{KeyRestore, KeyRestoreState};
+use rangekv_backup::{Error, Result, time_text};
 use rangekv_transfer::ProgressUnit;
 use serde_json::json;
 use std::cell::RefCell;
-use std::io::{stdin, IsTerminal};
+use std::io::{IsTerminal, stdin};
 
 /// So many of the keys that would be overwritten are named.
 const NAMED_MAX: u64 = 20;

@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use rangekv_backup::restore::RestoreObserver;
 use rangekv_backup::time_text;
 use rangekv_transfer::ProgressUnit;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 

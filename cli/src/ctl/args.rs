@@ -9,8 +9,8 @@ use clap::{ArgGroup, Args, Subcommand};
 use rangekv_bench::args::parse_duration;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_node::admin::wire::CtlCommand;
-use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::PLACEMENT_RANGE;
+use rangekv_proto::hex::{hex, unhex};
 use rangekv_runtime::secure::login::ClientCredentials;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! `rangekv ctl range check`: its result for people.
 
-use super::table::{bytes, name, StoreNameMap};
+use super::table::{StoreNameMap, bytes, name};
 use rangekv_node::consistency::record::{ConsistencyCheck, ReplicaFault, ReplicaFaultState};
 
 /// A line for each finding and each range that was left out, then the sum.

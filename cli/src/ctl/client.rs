@@ -1,14 +1,14 @@
 //! Asks the stores, one after the other, until one answers or the time is up. An order that takes its time is
 //! asked about again until it is done.
 
-use super::args::{exit, CtlArgs, CtlSubcommand, ProbeArgs};
+use super::args::{CtlArgs, CtlSubcommand, ProbeArgs, exit};
 use super::table::{self, StoreNameMap};
 use super::{recover, report};
 use crate::container::noted_address;
 use crate::terminal::{exit_code, output};
 use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::wire::{
-    self, CtlCommand, ProgressReply, StoreInfo, LEADER_HINT, UNKNOWN_COMMAND,
+    self, CtlCommand, LEADER_HINT, ProgressReply, StoreInfo, UNKNOWN_COMMAND,
 };
 use rangekv_node::consistency::record::ConsistencyCheck;
 use rangekv_node::health::Severity;

@@ -1,6 +1,6 @@
 //! How `rangekv ctl` and `rangekv probe` show who they are.
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use clap::Args;
 use rangekv_net::dial::Dialer;
 use rangekv_net::tls::TlsContext;

@@ -1,7 +1,7 @@
 //! Answers as tables for people.
 
 use super::{health_tables, load_tables};
-use comfy_table::{presets, CellAlignment, ContentArrangement, Table};
+use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use rangekv_backup::time_text;
 use rangekv_model_redis::layout::keys;
 use rangekv_node::admin::upgrade::UpgradeProgress;
@@ -153,7 +153,10 @@ fn status(status: &ClusterStatus, names: &StoreNameMap) -> String {
         status.cluster_version,
         status.ranges,
         status.catalog_version,
-        stores(&status.stores) + "\n\n" + &health_tables::resources(status.present_stores()) + &debts(&status.stores)
+        stores(&status.stores)
+            + "\n\n"
+            + &health_tables::resources(status.present_stores())
+            + &debts(&status.stores)
     )
 }
 
@@ -706,7 +709,9 @@ mod tests {
             }))
         };
         assert!(line(None).ends_with(&format!("about {} left\n", bytes(3 << 30))));
-        assert!(line(Some(90_000)).ends_with(&format!("left, {} at this pace\n", duration(90_000))));
+        assert!(
+            line(Some(90_000)).ends_with(&format!("left, {} at this pace\n", duration(90_000)))
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The command lines of `rangekv import` and `rangekv export`.
 
-use crate::backup_restore::args::{database, BackupCommonArgs};
+use crate::backup_restore::args::{BackupCommonArgs, database};
 use crate::ctl::args::ConnectionArgs;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, Subcommand};

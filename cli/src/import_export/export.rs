@@ -2,20 +2,20 @@
 
 use super::args::ExportArgs;
 use super::terminal::{run, with_scratch};
-use crate::backup_restore::commands::{await_point, back_up, connect, open, Report};
+use crate::backup_restore::commands::{Report, await_point, back_up, connect, open};
 use crate::backup_restore::progress::ProgressDisplay;
 use crate::ctl::table::bytes;
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use prost::Message;
 use rangekv_backup::archive::{Archive, EncryptionKeys};
 use rangekv_backup::time_text;
 use rangekv_proto::backup::TableTransfer;
-use rangekv_router_dynamo::transfers::{new_id, ExportOutput};
+use rangekv_router_dynamo::transfers::{ExportOutput, new_id};
 use rangekv_runtime::backup_io::target::ArchiveLocation;
 use rangekv_runtime::clock;
 use rangekv_transfer::export::{RdbScope, RestorePointExport};
 use rangekv_transfer::{Error, ProgressUnit, Result, ScratchSpace, TransferContext};
-use rustix::process::{set_parent_process_death_signal, Signal};
+use rustix::process::{Signal, set_parent_process_death_signal};
 use serde_json::json;
 use std::fs::File;
 use std::path::Path;
@@ -144,7 +144,10 @@ fn rdb(
     };
     let (keys, libraries, shown) = (written.keys, written.libraries, path.display());
     Ok((
-        format!("exported {keys} keys and {libraries} libraries of functions to {shown}: {}, for {readers}", bytes(size)),
+        format!(
+            "exported {keys} keys and {libraries} libraries of functions to {shown}: {}, for {readers}",
+            bytes(size)
+        ),
         json!({ "file": shown.to_string(), "keys": keys, "libraries": libraries, "bytes": size, "rdb_version": written.version }),
     ))
 }

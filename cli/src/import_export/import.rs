@@ -3,20 +3,20 @@
 use super::args::{
     DynamoImportArgs, ImportArgs, ImportCommand, ImportJobSelector, RedisImportArgs,
 };
-use super::terminal::{run, with_scratch, TransferReport};
+use super::terminal::{TransferReport, run, with_scratch};
 use crate::backup_restore::args;
-use crate::backup_restore::commands::{connect, new_uuid, Report};
+use crate::backup_restore::commands::{Report, connect, new_uuid};
 use crate::ctl::table::duration;
 use crate::terminal::UsageError;
 use rangekv_backup::restore::imports::{self, ImportSelection};
 use rangekv_proto::backup::Cutover;
 use rangekv_router_dynamo::request::{check_table_name, table_of_arn};
-use rangekv_transfer::redis::address::{without_password, RedisUrl};
+use rangekv_transfer::redis::address::{RedisUrl, without_password};
 use rangekv_transfer::redis::{Options, RedisImportCounts, RedisSource, SourceServer, TlsFiles};
 use rangekv_transfer::{
-    cutover, dynamo, redis, ComparisonResult, ImportCluster, Result, ScratchSpace,
+    ComparisonResult, ImportCluster, Result, ScratchSpace, cutover, dynamo, redis,
 };
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::env::var_os;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
@@ -100,7 +100,9 @@ fn plan(args: &ImportArgs) -> Result<ImportAction<'_>, String> {
         RedisSource::Server(server(address, flags)?)
     } else if args.follow || flags.scan || flags.source_ca.is_some() || flags.source_cert.is_some()
     {
-        return Err(format!("'{shown}' is a file. --follow, --scan and --source-… are for a server, such as redis://{shown}"));
+        return Err(format!(
+            "'{shown}' is a file. --follow, --scan and --source-… are for a server, such as redis://{shown}"
+        ));
     } else {
         let path = std::path::absolute(if typed == "-" { "/dev/stdin" } else { typed });
         RedisSource::File(path.map_err(|error| format!("'{shown}': {error}"))?)

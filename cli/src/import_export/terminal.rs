@@ -9,13 +9,13 @@ use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_transfer::{
     Error, ProgressUnit, Result, ScratchSpace, StopFlag, TransferContext, TransferObserver,
 };
-use rustix::fs::{flock, FlockOperation};
+use rustix::fs::{FlockOperation, flock};
 use serde_json::Value as Json;
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::ExitCode;
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// With the batches and buffers of an import, that stays within 256 MiB.
 const ENGINE: RocksConfig = RocksConfig {

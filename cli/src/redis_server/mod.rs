@@ -12,9 +12,9 @@ use clap::Args;
 use directive::Directive;
 use rangekv_model_redis::BOUNDS;
 use rangekv_router_redis::session::{ClusterMode, REDIS_VERSION};
-use rangekv_router_redis::settings::{SettingArea, SettingValues, BUSY_AFTER};
+use rangekv_router_redis::settings::{BUSY_AFTER, SettingArea, SettingValues};
 use rangekv_router_redis::users::{self, MetadataByName};
-use rangekv_runtime::options::{socket_mode, NodeOptions};
+use rangekv_runtime::options::{NodeOptions, socket_mode};
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, ToSocketAddrs};
@@ -216,7 +216,7 @@ impl RedisServerOptions {
             "loadmodule" => {
                 return Err(format!(
                     "{text} can't be loaded. JSON and search are built in"
-                ))
+                ));
             }
             _ => return self.apply_by_table(directive),
         }
@@ -263,7 +263,10 @@ impl RedisServerOptions {
             let name = self.dbfilename.as_deref().unwrap_or(Path::new("dump.rdb"));
             let file = self.dir.clone().unwrap_or_default().join(name);
             if file.is_file() {
-                return Err(format!("'dbfilename': Redis would load {}, but a throwaway node starts empty. Remove the file", file.display()));
+                return Err(format!(
+                    "'dbfilename': Redis would load {}, but a throwaway node starts empty. Remove the file",
+                    file.display()
+                ));
             }
         }
         // Redis would refuse the clients of other machines.
@@ -273,7 +276,11 @@ impl RedisServerOptions {
                     IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
                     IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
                     ip if ip.is_loopback() => ip,
-                    ip => return Err(format!("'bind': other machines reach {ip}. Set 'requirepass', or 'protected-mode no'")),
+                    ip => {
+                        return Err(format!(
+                            "'bind': other machines reach {ip}. Set 'requirepass', or 'protected-mode no'"
+                        ));
+                    }
                 };
             }
         }

@@ -65,10 +65,26 @@ fn other_machines_are_served_only_with_a_password_or_on_request() {
 #[test]
 fn refusals_name_the_directive_and_its_place() {
     for (line, text, expected) in [
-        ("FILE", "\nappendonly yes", "DIR/redis.conf, line 2: 'appendonly': 'yes' is refused: this node keeps nothing"),
-        ("--save 60 1", "", "the command line: 'save': '60 1' is refused"),
-        ("--replicaof|a|1", "", "'replicaof': 'a 1' is refused: a throwaway node can never join"),
-        ("--rename-command|KEYS||--prot|1", "", "'rename-command': RangeKV does not support this directive\n       the command line: 'prot'"),
+        (
+            "FILE",
+            "\nappendonly yes",
+            "DIR/redis.conf, line 2: 'appendonly': 'yes' is refused: this node keeps nothing",
+        ),
+        (
+            "--save 60 1",
+            "",
+            "the command line: 'save': '60 1' is refused",
+        ),
+        (
+            "--replicaof|a|1",
+            "",
+            "'replicaof': 'a 1' is refused: a throwaway node can never join",
+        ),
+        (
+            "--rename-command|KEYS||--prot|1",
+            "",
+            "'rename-command': RangeKV does not support this directive\n       the command line: 'prot'",
+        ),
         ("--port|65536", "", "'port': '65536' is no port"),
         ("--port|0", "", "no Redis client could connect"),
         ("--daemonize|maybe", "", "'maybe' is neither yes nor no"),
@@ -76,9 +92,21 @@ fn refusals_name_the_directive_and_its_place() {
         ("--requirepass|a|b", "", "it takes one value, not 2"),
         ("--unixsocketperm|800", "", "'800' are no permissions"),
         ("--bind|192.0.2.1", "", "other machines reach 192.0.2.1"),
-        ("--loadmodule|/lib/redisbloom.so", "", "redisbloom.so can't be loaded"),
-        ("--aclfile|redis.conf|--dir|DIR", "user a on +nothing", "line 1: 'user': the rule '+nothing'"),
-        ("--dir|DIR|--dbfilename|redis.conf", "", "Redis would load DIR/redis.conf"),
+        (
+            "--loadmodule|/lib/redisbloom.so",
+            "",
+            "redisbloom.so can't be loaded",
+        ),
+        (
+            "--aclfile|redis.conf|--dir|DIR",
+            "user a on +nothing",
+            "line 1: 'user': the rule '+nothing'",
+        ),
+        (
+            "--dir|DIR|--dbfilename|redis.conf",
+            "",
+            "Redis would load DIR/redis.conf",
+        ),
         ("FILE", "dir DIR\ninclude redis.conf", "includes itself"),
         ("FILE", "requirepass \"a", "line 1: a quote is not closed"),
         ("FILE|7000", "", "'7000' follows the file"),

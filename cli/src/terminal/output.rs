@@ -1,6 +1,6 @@
 //! Results on standard output, and messages on standard error. Unlike `println!`, nothing here panics at a closed pipe or a full disk.
 
-use rustix::event::{poll, PollFd, PollFlags, Timespec};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fmt::Display;
 use std::io::{self, Write};
 

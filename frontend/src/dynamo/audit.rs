@@ -1,7 +1,7 @@
 //! The DynamoDB frontend's entries in the audit log: refusals, and changes of tables. Reads and writes of items are left out.
 
 use rangekv_net::audit::{self, AuditOutcome, Entry};
-use rangekv_router_dynamo::access::{table_of, RequestPermissions};
+use rangekv_router_dynamo::access::{RequestPermissions, table_of};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::request::RequestParams;
 use std::net::SocketAddr;

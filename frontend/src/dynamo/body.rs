@@ -1,15 +1,15 @@
 //! Reads the body of a request, and undoes its encodings: `aws-chunked` and `gzip`.
 
 use super::super::http::body::next_bytes;
-use super::signature::{header, SignatureChain};
+use super::signature::{SignatureChain, header};
 use axum::body::{Body, HttpBody};
 use axum::http::request::Parts;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use flate2::bufread::MultiGzDecoder;
 use http_body_util::BodyExt;
-use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::REQUEST_BYTES_MAX;
+use rangekv_router_dynamo::error::{DynamoError, Exception};
 use std::io::Read;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -155,7 +155,7 @@ fn unsupported(what: &str, value: &str) -> DynamoError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::{stream, FutureExt, StreamExt};
+    use futures::{FutureExt, StreamExt, stream};
 
     #[test]
     fn chunks_must_be_complete() {

@@ -2,9 +2,9 @@
 //!
 //! As in DynamoDB, the weight of `identity` does not count, and no request is refused for this header.
 
-use axum::http::header::{HeaderMap, ACCEPT_ENCODING};
-use flate2::write::{GzEncoder, ZlibEncoder};
+use axum::http::header::{ACCEPT_ENCODING, HeaderMap};
 use flate2::Compression;
+use flate2::write::{GzEncoder, ZlibEncoder};
 use std::io::{self, Write};
 
 /// Answers with fewer bytes are not compressed, as in DynamoDB.

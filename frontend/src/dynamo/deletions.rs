@@ -1,7 +1,7 @@
 //! Finds the tables and items that a request deletes, for the timeline and for backups.
 
-use rangekv_node::backups::flush_points;
 use rangekv_node::Node;
+use rangekv_node::backups::flush_points;
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_router_dynamo::access::RequestPermissions;
 use rangekv_router_dynamo::request::{check_table_name, table_of_arn};

@@ -4,7 +4,7 @@
 //! reserves memory for its tree before it is parsed, and keeps the reservation until it is answered.
 
 use rangekv_node::client::REQUEST_TIME_MAX;
-use rangekv_node::request_memory::{self as request, tree_bytes, FREE_BYTES};
+use rangekv_node::request_memory::{self as request, FREE_BYTES, tree_bytes};
 use rangekv_node::tables::memory_budget::no_memory;
 use rangekv_proto::reservation::copies;
 use rangekv_router_dynamo::error::{DynamoError, Exception};

@@ -6,7 +6,7 @@
 //! Invariant: no error quotes the `Authorization` header. Somebody may have typed a secret into it.
 
 use axum::http::request::Parts;
-use percent_encoding::{utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use ring::{digest, hmac};
@@ -49,7 +49,9 @@ impl<'a> UnverifiedSignature<'a> {
     /// Reads the signature from the head of a request. `now_s` is in seconds since the Unix epoch.
     pub fn of(request: &'a Parts, now_s: i64) -> Result<UnverifiedSignature<'a>> {
         if request.uri.query().is_some_and(|query| !query.is_empty()) {
-            return Err(incomplete("Presigned requests and query strings are not supported. Sign with the Authorization header."));
+            return Err(incomplete(
+                "Presigned requests and query strings are not supported. Sign with the Authorization header.",
+            ));
         }
         let Some(authorization) = header(request, "authorization") else {
             let why = "Request is missing Authentication Token";
@@ -73,10 +75,22 @@ impl<'a> UnverifiedSignature<'a> {
         let time = header(request, "x-amz-date").unwrap_or_default();
         check_time(time, now_s)?;
         match scope.splitn(5, '/').collect::<Vec<_>>()[..] {
-            [day, _, "dynamodb", "aws4_request"] if day == &time[..8] => Ok(UnverifiedSignature { id, scope, time, head, signature }),
-            [_, _, "dynamodb", "aws4_request"] => Err(invalid("Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP.")),
-            [_, _, _, "aws4_request"] => Err(invalid("Credential should be scoped to correct service: 'dynamodb'.")),
-            _ => Err(incomplete("Credential must have exactly 5 slash-delimited elements, e.g. keyid/date/region/service/term.")),
+            [day, _, "dynamodb", "aws4_request"] if day == &time[..8] => Ok(UnverifiedSignature {
+                id,
+                scope,
+                time,
+                head,
+                signature,
+            }),
+            [_, _, "dynamodb", "aws4_request"] => Err(invalid(
+                "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP.",
+            )),
+            [_, _, _, "aws4_request"] => Err(invalid(
+                "Credential should be scoped to correct service: 'dynamodb'.",
+            )),
+            _ => Err(incomplete(
+                "Credential must have exactly 5 slash-delimited elements, e.g. keyid/date/region/service/term.",
+            )),
         }
     }
 
@@ -107,7 +121,9 @@ impl SignatureChain {
         let text = format!("{ALGORITHM}{kind}\n{}\n{signed}", self.time_and_scope);
         let tag = unhex(signature).unwrap_or_default();
         if hmac::verify(&self.key, text.as_bytes(), &tag).is_err() {
-            return Err(invalid("The request signature we calculated does not match the signature you provided. Check your AWS Secret Access Key and signing method. Consult the service documentation for details."));
+            return Err(invalid(
+                "The request signature we calculated does not match the signature you provided. Check your AWS Secret Access Key and signing method. Consult the service documentation for details.",
+            ));
         }
         self.last = signature.to_owned();
         Ok(())

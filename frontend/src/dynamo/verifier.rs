@@ -5,8 +5,8 @@
 //! - Nothing of a body is parsed or decompressed before its signature is verified.
 
 use super::body;
-use super::signature::{sha256, UnverifiedSignature};
-use anyhow::{bail, Context};
+use super::signature::{UnverifiedSignature, sha256};
+use anyhow::{Context, bail};
 use axum::body::Body;
 use axum::http::request::Parts;
 use parking_lot::Mutex;

@@ -1,11 +1,11 @@
 //! The gRPC service for backups and restores: the answering end of `runtime/src/backup_io/remote.rs`.
 
 use super::guard::caller;
-use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::ClusterAdmin;
+use rangekv_node::admin::failure::AdminError;
 use rangekv_node::backups::requests;
 use rangekv_proto::backup::backup_server::Backup;
-use rangekv_proto::backup::{load, order, question, Answer, Order, Outcome, Question};
+use rangekv_proto::backup::{Answer, Order, Outcome, Question, load, order, question};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use std::sync::Arc;

@@ -2,13 +2,14 @@
 //! on.
 
 use self::RpcMutability::{Order, Question};
-use super::{status, Answer};
+use super::{Answer, status};
 use futures::Stream;
 use rangekv_node::admin::catalog::{CatalogRange, CatalogSnapshot, RangeCatalog};
 use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::forward::NotPdLeader;
 use rangekv_node::admin::stores::{role_name, store_name};
-use rangekv_node::admin::{versioned_changes, ClusterAdmin, CALL_TIME_MAX};
+use rangekv_node::admin::{CALL_TIME_MAX, ClusterAdmin, versioned_changes};
+use rangekv_proto::RangeId;
 use rangekv_proto::admin as pb;
 use rangekv_proto::admin::distribution_client::DistributionClient;
 use rangekv_proto::admin::distribution_server::Distribution;
@@ -18,9 +19,8 @@ use rangekv_proto::admin::{
     MergeRangeResponse, MoveReplicaRequest, MoveReplicaResponse, SplitRangeRequest,
     SplitRangeResponse, TransferLeaderRequest, TransferLeaderResponse, WatchCatalogRequest,
 };
-use rangekv_proto::RangeId;
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
-use rangekv_runtime::world::{passed_on, PASSED_ON};
+use rangekv_runtime::world::{PASSED_ON, passed_on};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;

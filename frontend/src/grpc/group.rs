@@ -1,8 +1,8 @@
 //! Finds the Raft group that a request names.
 
-use rangekv_proto::{RangeId, PLACEMENT_RANGE};
-use tonic::metadata::MetadataMap;
+use rangekv_proto::{PLACEMENT_RANGE, RangeId};
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 /// Names the group where the request does not.
 pub const HEADER: &str = "x-raft-group";

@@ -3,18 +3,18 @@
 //! A method that is not listed here needs the role `store`. [`stores`](super::stores) makes the checks that depend on
 //! a message's content.
 
-use axum::body::{to_bytes, Body};
+use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::header::AUTHORIZATION;
-use axum::middleware::{from_fn_with_state, Next};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use rangekv_net::acceptor::PeerInfo;
 use rangekv_net::tls::Role;
 use rangekv_proto::admin::*;
 use rangekv_runtime::secure::access::{AccessControl, Caller, PublicEndpoint};
 use std::sync::Arc;
-use tonic::service::Routes;
 use tonic::Status;
+use tonic::service::Routes;
 
 const HEALTH: &str = "grpc.health.v1.Health";
 /// A flag and a length stand before each message.

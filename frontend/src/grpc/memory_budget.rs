@@ -4,7 +4,7 @@
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::middleware::{from_fn, Next};
+use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use futures::StreamExt;
 use parking_lot::Mutex;
@@ -12,8 +12,8 @@ use rangekv_model::memory::is_safe;
 use rangekv_net::acceptor::PeerInfo;
 use rangekv_proto::reservation::copies;
 use std::sync::{Arc, Weak};
-use tonic::service::Routes;
 use tonic::Status;
+use tonic::service::Routes;
 
 /// So many connections are accepted whatever memory is left: an administrator must be able to come in.
 const CONNECTIONS_MIN: usize = 64;

@@ -4,21 +4,21 @@
 use crate::grpc::backup::BackupService;
 use crate::grpc::distribution::DistributionService;
 use crate::grpc::guard::guarded;
-use crate::grpc::memory_budget::{bounded, GrpcConnections};
+use crate::grpc::memory_budget::{GrpcConnections, bounded};
 use crate::grpc::raft_admin::RaftAdminService;
 use crate::grpc::stores::InterStoreService;
 use crate::http::wrong_port::tell_http_clients;
 use anyhow::Context;
 use rangekv_net::acceptor::{Acceptor, PeerInfo};
 use rangekv_net::dial::{
-    CONNECTION_WINDOW, CONNECT_TIME_MAX, GRPC_MESSAGE_BYTES_MAX, STREAM_WINDOW,
+    CONNECT_TIME_MAX, CONNECTION_WINDOW, GRPC_MESSAGE_BYTES_MAX, STREAM_WINDOW,
 };
 use rangekv_net::stream::MaybeTlsStream;
+use rangekv_proto::FILE_DESCRIPTOR_SET;
 use rangekv_proto::admin::distribution_server::DistributionServer;
 use rangekv_proto::admin::raft_admin_server::RaftAdminServer;
 use rangekv_proto::backup::backup_server::BackupServer;
 use rangekv_proto::internal::internal_server::InternalServer;
-use rangekv_proto::FILE_DESCRIPTOR_SET;
 use rangekv_runtime::running_node::LocalStoreHandle;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +27,8 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic_health::server::HealthReporter;
 use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
 use tonic_reflection::pb::{v1, v1alpha};
 
 /// A caller that says nothing gets a keepalive probe this often,

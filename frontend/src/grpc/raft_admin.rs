@@ -2,20 +2,20 @@
 
 use super::group::group as group_of;
 use super::operations::OperationRegistry;
-use super::{status, Answer};
+use super::{Answer, status};
 use rangekv_node::admin::failure::AdminError;
-use rangekv_node::admin::members::{check_version, MemberChangePhase};
+use rangekv_node::admin::members::{MemberChangePhase, check_version};
 use rangekv_node::admin::raft_state::{
     ask_leader_here, best_successor, is_here, leader_address, leader_status, not_here, own_status,
     truncate_log,
 };
 use rangekv_node::admin::stores::{role_name, store_name};
 use rangekv_node::admin::wire::ManualConfChange::{self, Add, Demote, Promote, Remove};
-use rangekv_node::admin::{ClusterAdmin, CALL_TIME_MAX};
+use rangekv_node::admin::{CALL_TIME_MAX, ClusterAdmin};
 use rangekv_proto::admin::raft_admin_server::RaftAdmin;
 use rangekv_proto::admin::{Future as Begun, *};
-use rangekv_proto::internal::{admin_command::Kind, ReplicaStatus};
-use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::internal::{ReplicaStatus, admin_command::Kind};
+use rangekv_proto::{PLACEMENT_RANGE, RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use std::future::Future;
 use std::sync::Arc;
@@ -223,7 +223,7 @@ impl RaftAdmin for RaftAdminService {
         &self,
         request: Request<GetConfigurationRequest>,
     ) -> Answer<GetConfigurationResponse> {
-        use get_configuration_response::{server::Suffrage, Server};
+        use get_configuration_response::{Server, server::Suffrage};
         let group = self.asked(&request, request.get_ref().group_id)?;
         let server = |member: &rangekv_proto::Replica| Server {
             suffrage: match member.role {

@@ -5,9 +5,10 @@
 //!
 //! With TLS, a store can speak only under the name in its certificate, and under the id that belongs to this name.
 
-use super::guard::caller;
 use super::Answer;
+use super::guard::caller;
 use crate::ctl;
+use rangekv_net::OutgoingCall;
 use rangekv_net::acceptor::PeerInfo;
 use rangekv_net::dial::CONNECT_TIME_MAX;
 use rangekv_net::frame::Frame;
@@ -18,7 +19,6 @@ use rangekv_net::relay::probe;
 use rangekv_net::reply_queue::ResponseSender;
 use rangekv_net::stream::MaybeTlsStream;
 use rangekv_net::tls::Role;
-use rangekv_net::OutgoingCall;
 use rangekv_node::admin::commands;
 use rangekv_node::admin::wire::LEADER_HINT;
 use rangekv_node::client::RouteTarget;

@@ -17,7 +17,7 @@
 //! The DynamoDB frontend has a rule of its own (`runtime/src/cors.rs`), because SDKs in web pages are meant to use it.
 
 use super::answer::HttpError;
-use axum::http::{header, HeaderMap, Method, Uri};
+use axum::http::{HeaderMap, Method, Uri, header};
 use rangekv_node::identity::membership::StoreAddresses;
 use std::net::{Ipv4Addr, Ipv6Addr};
 

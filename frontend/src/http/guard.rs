@@ -3,8 +3,8 @@
 use super::answer::HttpError;
 use super::server::HttpConnectionInfo;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::header::AUTHORIZATION;
 use axum::http::Method;
+use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use rangekv_net::tls::Role;
@@ -22,10 +22,10 @@ pub async fn status(
     let needed = match request.uri().path() {
         _ if ![Method::GET, Method::HEAD].contains(request.method()) => Role::Operator,
         "/health" | "/ready" if access.public.contains(&PublicEndpoint::Health) => {
-            return next.run(request).await
+            return next.run(request).await;
         }
         "/metrics" if access.public.contains(&PublicEndpoint::Metrics) => {
-            return next.run(request).await
+            return next.run(request).await;
         }
         _ => Role::Reader,
     };

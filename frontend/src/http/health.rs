@@ -12,17 +12,17 @@
 //! too much load, one restart would only pass the load on to the next store.
 
 use super::answer::JsonResponse;
-use super::snapshot::{hint, StatusSnapshot};
+use super::snapshot::{StatusSnapshot, hint};
 use axum::http::StatusCode;
 use futures::future::join_all;
 use rangekv_node::admin::raft_state::replica_status;
-use rangekv_node::health::checks::CERTIFICATE_ENDED;
 use rangekv_node::health::Severity;
+use rangekv_node::health::checks::CERTIFICATE_ENDED;
 use rangekv_pd::heartbeat::LaggingVoters;
 use rangekv_proto::internal::ReplicaStatus;
-use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeId, StoreId};
 use rangekv_runtime::running_node::RunningNode;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 
 /// Greatest number of groups whose replicas are asked for their state, because each question costs

@@ -6,12 +6,12 @@
 
 use super::answer::{HttpError, JsonResponse};
 use super::query::Query;
-use super::snapshot::{hint, range, StatusSnapshot};
+use super::snapshot::{StatusSnapshot, hint, range};
 use rangekv_model_redis::layout::keys;
 use rangekv_node::admin::wire::{RangeInfo, ReplicaInfo, StoreInfo};
-use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::PLACEMENT_RANGE;
-use serde_json::{json, Value};
+use rangekv_proto::hex::{hex, unhex};
+use serde_json::{Value, json};
 
 /// All nodes of the cluster.
 pub fn cluster(snapshot: &StatusSnapshot) -> JsonResponse {
@@ -173,7 +173,7 @@ pub fn of_key(snapshot: &StatusSnapshot, query: &Query) -> Result<JsonResponse, 
             return bad(
                 "no key: expected ?key=… (a Redis key, with &db= if it is not in database 0) \
                  or ?raw_key=… (hex)",
-            )
+            );
         }
     };
     let unknown = || format!("the range that holds {} is not known yet", hex(&record));

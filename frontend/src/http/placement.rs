@@ -8,7 +8,7 @@ use super::answer::{HttpError, JsonResponse};
 use super::snapshot::{self, StatusSnapshot};
 use rangekv_node::admin::wire::{OperatorInfo, RangeDetail};
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// An overview of the cluster.
 pub fn status(snapshot: &StatusSnapshot) -> JsonResponse {

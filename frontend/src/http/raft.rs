@@ -2,7 +2,7 @@
 //! none, a replica on another store is asked.
 
 use super::answer::{HttpError, JsonResponse};
-use super::snapshot::{hint, StatusSnapshot};
+use super::snapshot::{StatusSnapshot, hint};
 use rangekv_node::admin::raft_state::replica_status;
 use rangekv_node::admin::stores::role_name;
 use rangekv_node::client::RouteTarget;
@@ -10,7 +10,7 @@ use rangekv_proto::hex::hex;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
 use rangekv_runtime::running_node::RunningNode;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// The state of a group. Fails if no replica answers.
 pub async fn state(

@@ -3,7 +3,7 @@
 //! Every request is counted. An unknown path is answered with 404, and a method that the path does
 //! not accept with 405, both in JSON.
 
-use super::answer::{bytes_response, HttpError, JsonResponse};
+use super::answer::{HttpError, JsonResponse, bytes_response};
 use super::placement::SetConfigBody;
 use super::query::Query;
 use super::server::FrontendCounters;
@@ -12,20 +12,20 @@ use super::{cross_origin, events, guard, health, membership, metrics, page, plac
 use axum::body::Body;
 use axum::extract::{MatchedPath, Path, Request, State};
 use axum::http::request::Parts;
-use axum::http::{header, HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, MethodRouter};
+use axum::routing::{MethodRouter, get};
 use axum::{Extension, Router};
 use rangekv_model_redis::table::spec;
 use rangekv_net::tls::Role;
 use rangekv_node::activity::history::ResponseStats;
 use rangekv_node::admin::failure::AdminError as AdminFailure;
 use rangekv_node::admin::tenants::TenantReport;
-use rangekv_node::admin::{clients, hot_keys, ClusterAdmin};
+use rangekv_node::admin::{ClusterAdmin, clients, hot_keys};
 use rangekv_node::health::recorder;
 use rangekv_node::identity::discovery::PeerIdentityReply;
-use rangekv_proto::{RangeId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeId};
 use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_router_redis::session::RedisFrontend;
 use rangekv_runtime::cpu::CpuUsageMeter;

@@ -4,10 +4,10 @@
 //! port gets an answer that it understands.
 
 use super::routes::{self, StatusServerState};
-use axum::extract::ConnectInfo;
-use axum::http::header::{HeaderValue, CONNECTION};
-use axum::http::HeaderMap;
 use axum::Router;
+use axum::extract::ConnectInfo;
+use axum::http::HeaderMap;
+use axum::http::header::{CONNECTION, HeaderValue};
 use bytes::Bytes;
 use futures::TryFutureExt;
 use hyper::body::{Body, Incoming};
@@ -23,10 +23,10 @@ use rangekv_router::write_pacer::WritePacer;
 use rangekv_router_redis::metrics::FrontendMetrics;
 use std::convert::Infallible;
 use std::io;
-use std::pin::{pin, Pin};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{ready, Context, Poll};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;

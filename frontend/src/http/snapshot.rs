@@ -6,15 +6,15 @@
 
 use crate::http::answer::HttpError;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
-use rangekv_node::admin::wire::{ClusterOverview, RangeInfo, StoreInfo};
 use rangekv_node::admin::ClusterAdmin;
+use rangekv_node::admin::wire::{ClusterOverview, RangeInfo, StoreInfo};
+use rangekv_proto::PLACEMENT_RANGE;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
-use rangekv_proto::PLACEMENT_RANGE;
 use rangekv_router_dynamo::indexes;
 use rangekv_runtime::running_node::RunningNode;
 use serde::Serialize;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;

@@ -4,7 +4,7 @@
 use super::answer::HttpError;
 use axum::extract::{Request, State};
 use axum::http::Version;
-use axum::middleware::{from_fn_with_state, Next};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use std::sync::Arc;
 use tonic::service::Routes;

@@ -2,8 +2,8 @@
 
 use super::super::http::answer::HttpError;
 use super::super::http::query::Query;
-use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 

@@ -11,7 +11,7 @@ use rangekv_node::sentinel::{self, cluster_view};
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink};
 use rangekv_router_redis::session::{
-    human_bytes, ClusterView, LocalNodeTask, LookupTotals, NodeServices, SentinelView,
+    ClusterView, LocalNodeTask, LookupTotals, NodeServices, SentinelView, human_bytes,
 };
 use rangekv_runtime::procfs;
 use rangekv_runtime::running_node::RunningNode;

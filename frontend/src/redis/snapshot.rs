@@ -8,8 +8,8 @@ use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_runtime::running_node::RunningNode;
 use std::io::{self, Read};
-use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::time::{Duration, Instant};
 
 const CHUNK_BYTES: u64 = 256 << 10;

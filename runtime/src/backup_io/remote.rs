@@ -1,17 +1,17 @@
 //! A cluster over gRPC, for a backup or a restore. The connections stay open, so a barrier takes one round trip.
 
-use super::world::{begin, TokioEnvironment};
+use super::world::{TokioEnvironment, begin};
 use crate::secure::login::ClientCredentials;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rangekv_backup::environment::{CallFuture, DestinationCluster, SourceCluster};
 use rangekv_backup::restore::RestoreTarget;
 use rangekv_net::dial::GRPC_MESSAGE_BYTES_MAX;
+use rangekv_proto::StoreId;
 use rangekv_proto::backup::backup_client::BackupClient;
 use rangekv_proto::backup::{
-    answer, order, question, Describe, Description, Order, Outcome, Question,
+    Describe, Description, Order, Outcome, Question, answer, order, question,
 };
-use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,13 +4,13 @@
 //! that serves plain connections lets a caller without either do everything. Every refusal goes to the audit log.
 
 use super::certificate_info::CertificateInfo;
-use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use parking_lot::RwLock;
 use rangekv_net::acceptor::PeerInfo;
 use rangekv_net::audit::AuditOutcome;
 use rangekv_net::tls::{Principal, Role, TlsContext};
-use ring::digest::{digest, SHA256};
+use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -98,11 +98,7 @@ pub struct Caller {
 impl AccessControl {
     /// How the URLs of this node begin.
     pub fn scheme(&self) -> &'static str {
-        if self.tls.is_some() {
-            "https"
-        } else {
-            "http"
-        }
+        if self.tls.is_some() { "https" } else { "http" }
     }
 
     /// The caller of `action`, if it has the role `needed`. `authorization` is the request's header of that name.

@@ -3,11 +3,11 @@
 //! The directory is flat, so that it can be a secret of Kubernetes or the credentials of a systemd unit.
 
 use super::certificate_info::CertificateInfo;
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use rangekv_net::tls::{Certificates, Principal, Role};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{fchown, DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 /// The certificates of the authorities that are trusted, the newest first.

@@ -2,16 +2,16 @@
 
 use super::certificate_info::CertificateInfo;
 use super::dir::{
-    stem, SecureDir, ADMIN, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD, REVOKED, TOKEN,
+    ADMIN, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD, REVOKED, SecureDir, TOKEN, stem,
 };
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use rangekv_net::tls::{Certificates, Principal, Role};
 use rangekv_proto::hex::hex;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
-use ring::digest::{digest, SHA256};
+use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};

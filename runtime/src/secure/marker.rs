@@ -36,7 +36,7 @@ pub fn record(options: &NodeOptions, files: &dyn DataDirFiles) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::secure::{dir::SecureDir, SecureOptions};
+    use crate::secure::{SecureOptions, dir::SecureDir};
     use rangekv_node::identity::DataDir;
 
     #[test]

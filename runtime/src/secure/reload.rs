@@ -3,14 +3,14 @@
 //! At the start, any fault in the files ends the process. Later, a fault fails a health check and harms nothing else: the node
 //! keeps its certificates until the new ones are whole, and a faulty token does not keep a removed one valid.
 
-use super::access::{AccessControl, AuthTokenTable};
-use super::dir::{stem, PemFiles, SecureDir, REVOKED, TOKEN};
 use super::SecureOptions;
-use anyhow::{anyhow, bail, ensure, Context, Error};
+use super::access::{AccessControl, AuthTokenTable};
+use super::dir::{PemFiles, REVOKED, SecureDir, TOKEN, stem};
+use anyhow::{Context, Error, anyhow, bail, ensure};
 use rangekv_net::tls::{Certificates, Principal, Role, TlsContext};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{SignalKind, signal};
 
 const EVERY: Duration = Duration::from_secs(1);
 /// The node warns once an hour if its certificate ends within this time.
@@ -62,7 +62,9 @@ impl CredentialWatcher {
             if poll.is_multiple_of(POLLS_PER_HOUR) {
                 logged.clear();
                 if self.tls.certificates().check_in(WARN_BEFORE).is_err() {
-                    tracing::warn!("this node's certificate has less than 30 days left: renew it with `rangekv cert create-node`");
+                    tracing::warn!(
+                        "this node's certificate has less than 30 days left: renew it with `rangekv cert create-node`"
+                    );
                 }
             }
             let is_asked = tokio::time::timeout(EVERY, hangup.recv()).await.is_ok();

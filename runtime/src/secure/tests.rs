@@ -1,8 +1,8 @@
 //! Certificates of `issue`, on real connections between a dialer and a gate.
 
-use super::dir::{stem, SecureDir, CA, REVOKED};
+use super::dir::{CA, REVOKED, SecureDir, stem};
 use super::reload::CredentialWatcher;
-use super::{issue_certs, SecureOptions};
+use super::{SecureOptions, issue_certs};
 use rangekv_net::acceptor::{Acceptor, ConnectionRules, PeerInfo};
 use rangekv_net::dial::Dialer;
 use rangekv_net::greeting::StoreHandshake;
@@ -11,7 +11,7 @@ use rangekv_net::poll::{Events, Poll, Readiness};
 use rangekv_net::relay::{self, Relay};
 use rangekv_net::socket::Socket;
 use rangekv_net::stream::MaybeTlsStream;
-use rangekv_net::tls::{Principal, Role, TlsContext, LINK};
+use rangekv_net::tls::{LINK, Principal, Role, TlsContext};
 use rangekv_proto::StoreId;
 use std::io::{self, ErrorKind, Write};
 use std::net::Shutdown;

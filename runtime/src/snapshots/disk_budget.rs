@@ -66,7 +66,9 @@ impl DiskReservation<'_> {
             return Ok(());
         }
         let size = self.size_bytes;
-        Err(format!("the disk has no room for a range of {size} bytes: {free} bytes are free, and {needed} are needed"))
+        Err(format!(
+            "the disk has no room for a range of {size} bytes: {free} bytes are free, and {needed} are needed"
+        ))
     }
 }
 
@@ -89,7 +91,10 @@ mod tests {
         let disk = free.clone();
         let budget = SnapshotDiskBudget::new(move || Ok(disk.load(Ordering::Relaxed)), 100);
         let refusal = budget.reserve(901).err().unwrap();
-        assert_eq!(refusal, "the disk has no room for a range of 901 bytes: 1000 bytes are free, and 1001 are needed");
+        assert_eq!(
+            refusal,
+            "the disk has no room for a range of 901 bytes: 1000 bytes are free, and 1001 are needed"
+        );
         let mut first = budget.reserve(600).unwrap();
         assert!(budget.reserve(301).is_err() && budget.reserve(300).is_ok());
 

@@ -10,20 +10,20 @@
 use super::chunks::ChunkDecoder;
 use super::disk_budget::{DiskReservation, SnapshotDiskBudget};
 use super::is_large;
-use super::resume::{next_chunk, refused, resume_time, IncomingSnapshot, STALL_MAX};
+use super::resume::{IncomingSnapshot, STALL_MAX, next_chunk, refused, resume_time};
 use crate::options::NodeOptions;
-use crate::rate_limiter::{least_rate, RateLimiter};
+use crate::rate_limiter::{RateLimiter, least_rate};
 use crate::trace::Tracer;
-use crate::worker_threads::disk_space::{free_bytes, DiskSpaceMonitor};
+use crate::worker_threads::disk_space::{DiskSpaceMonitor, free_bytes};
 use crate::worker_threads::mailbox::Mailbox;
 use crate::world::RealMachine;
 use parking_lot::Mutex;
 use rangekv_node::Node;
 use rangekv_pd::view::snapshot_disk_bytes;
-use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_proto::RangeId;
-use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
+use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_store::engine::StateEngine;
+use rangekv_store::engine::rocks::threads::{BACKGROUND, lower_priority};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Direction, Metrics};
 use rangekv_store::wire::{self, EnvelopePayload, RaftEnvelope};
@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch, Semaphore};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tonic::{Status, Streaming};
 
 /// About so many ended transfers are remembered, for senders that have missed the answer.

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use std::iter::once;
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, watch, Notify};
+use tokio::sync::{Notify, mpsc, watch};
 use tonic::Status;
 
 /// A stream that moves no chunk for so long is broken.
@@ -188,8 +188,8 @@ pub fn refused(reason: impl Into<String>) -> SnapshotAck {
 
 #[cfg(test)]
 mod tests {
-    use super::super::chunks::tests::{large, scan, Records};
     use super::super::chunks::ChunkDecoder;
+    use super::super::chunks::tests::{Records, large, scan};
     use super::*;
     use tokio::runtime::{Builder, Runtime};
 

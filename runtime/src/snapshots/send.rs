@@ -8,19 +8,19 @@
 use super::chunks::ChunkEncoder;
 use super::is_large;
 use super::queue::UrgencyQueue;
-use super::resume::{deliver, resume_time, SnapshotLink, SnapshotSendError, STALL_MAX};
+use super::resume::{STALL_MAX, SnapshotLink, SnapshotSendError, deliver, resume_time};
 use crate::clock;
-use crate::rate_limiter::{least_rate, RaftLogGrowth, RateLimiter};
+use crate::rate_limiter::{RaftLogGrowth, RateLimiter, least_rate};
 use crate::running_node::RunningNode;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
-use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
+use rangekv_store::engine::rocks::threads::{BACKGROUND, lower_priority};
 use rangekv_store::engine::unreadable;
 use rangekv_store::event::{Event, SnapshotToSend};
 use rangekv_store::metrics::{Direction, SnapshotEvent};
 use rangekv_store::{meta, wire};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, Semaphore};
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// The pause before each attempt to resume.
@@ -164,7 +164,7 @@ impl SnapshotSenderState {
         match &sent {
             Ok(()) => tracing::info!(group, %to, bytes, ?elapsed, "snapshot sent"),
             Err(_) if !snapshot.is_wanted() => {
-                return tracing::info!(group, %to, "snapshot cancelled")
+                return tracing::info!(group, %to, "snapshot cancelled");
             }
             Err(error) => tracing::warn!(group, %to, %error, "snapshot not sent"),
         }

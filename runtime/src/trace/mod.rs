@@ -25,7 +25,7 @@ use rangekv_node::trace::CurrentTrace;
 use rangekv_proto::TraceMark;
 use rangekv_router::trace::AnsweredTrace;
 use rangekv_store::trace::{ElectionTrace, RequestTimings};
-use spans::{root, unix, RootSpan};
+use spans::{RootSpan, root, unix};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

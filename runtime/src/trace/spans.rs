@@ -15,8 +15,8 @@ use opentelemetry::trace::{
     SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
 };
 use opentelemetry::{InstrumentationScope, KeyValue};
-use opentelemetry_sdk::trace::SpanData;
 use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::trace::SpanData;
 use rangekv_node::identity::Identity;
 use rangekv_proto::TraceMark;
 use rangekv_router::trace::mix;

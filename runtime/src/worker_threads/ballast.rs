@@ -5,7 +5,7 @@
 //! stopped for lack of space can start. When there is space again, the file is made anew.
 
 use rangekv_store::unless_absent;
-use rustix::fs::{fallocate, FallocateFlags};
+use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -8,16 +8,16 @@
 
 use super::mailbox::Mailbox;
 use crate::clock;
-use crate::rate_limiter::{RaftLogGrowth, RateLimiter, RATE_MAX};
-use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
+use crate::rate_limiter::{RATE_MAX, RaftLogGrowth, RateLimiter};
+use rangekv_store::engine::rocks::threads::{BACKGROUND, lower_priority};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::Metrics;
 use rangekv_store::replica::catch_up::LogReadJob;
 use rangekv_store::replica::install::InstallJob;
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{channel, Sender};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Sender, channel};
 
 const ALIVE: &str = "the thread lives as long as its sender";
 /// The least rate of the reads, bytes per second.

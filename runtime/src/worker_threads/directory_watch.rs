@@ -55,16 +55,18 @@ pub fn start(
         looks: 0,
     };
     let mut has_failed = false;
-    crate::spawn_thread("watchdog-files", move || loop {
-        match watch.look() {
-            Ok(()) => has_failed = false,
-            Err(_) if has_failed => {}
-            Err(error) => {
-                has_failed = true;
-                tracing::warn!(%error, "can't check that the data directory is in its place");
+    crate::spawn_thread("watchdog-files", move || {
+        loop {
+            match watch.look() {
+                Ok(()) => has_failed = false,
+                Err(_) if has_failed => {}
+                Err(error) => {
+                    has_failed = true;
+                    tracing::warn!(%error, "can't check that the data directory is in its place");
+                }
             }
+            std::thread::sleep(POLL_INTERVAL);
         }
-        std::thread::sleep(POLL_INTERVAL);
     })
 }
 

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::Event;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 

@@ -9,7 +9,7 @@
 
 use crate::fair_share::{FairShareScheduler, WorkOwner};
 use crate::memory::MemoryMonitor;
-use crossbeam::channel::{bounded, unbounded, Receiver, RecvTimeoutError, Select, Sender};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Select, Sender, bounded, unbounded};
 use rangekv_model_redis::script;
 use rangekv_proto::UserNameHash;
 use rangekv_store::engine::rocks::threads::lower_priority;

@@ -160,10 +160,10 @@ impl LogSyncState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::worker_threads::mailbox::{mailbox, MailboxLimits};
+    use crate::worker_threads::mailbox::{MailboxLimits, mailbox};
     use rangekv_net::poll::{Events, Poll};
     use rangekv_store::event::Event;
-    use std::sync::mpsc::{channel, Receiver};
+    use std::sync::mpsc::{Receiver, channel};
 
     fn job(sequence: u64, until: Receiver<()>) -> SyncJob {
         let work = Box::new(move || {

@@ -14,9 +14,9 @@
 use crate::clock;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use rangekv_net::OutgoingRequest;
 use rangekv_net::frame::request_bytes;
 use rangekv_net::poll::Waker;
-use rangekv_net::OutgoingRequest;
 use rangekv_pd::store_latency::{LatencyMeter, STALL_US};
 use rangekv_proto::{RejectedStreams, ReplySink, Request, RequestBody, RequestError, StoreId};
 use rangekv_store::event::Event;

@@ -17,12 +17,12 @@ use rangekv_node::identity::replacement::ReplacementRecord;
 use rangekv_node::placement::notifying_model::NotifyingPlacementModel;
 use rangekv_proto::{EvaluatorId, StoreId};
 use rangekv_store::config::{Config, ElectionTimeoutSource};
+use rangekv_store::engine::StateEngine;
 use rangekv_store::engine::mem::VolatileEngine;
 use rangekv_store::engine::record_cache::CachedEngine;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::statistics::{StatisticsEngine, SummaryCache};
 use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
-use rangekv_store::engine::StateEngine;
 use rangekv_store::journal::StoreJournals;
 use rangekv_store::log::disk::{FileDisk, LogDisk, NullDisk, PinnedFiles};
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
@@ -30,7 +30,7 @@ use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::inspection::inspect;
 use rangekv_store::worker::{Evaluators, Worker};
 use std::path::PathBuf;
-use std::sync::{mpsc, Arc};
+use std::sync::{Arc, mpsc};
 use tokio::sync::Notify;
 
 /// A thread scans all cached records after a replica has gone or got a snapshot: some tens of milliseconds.

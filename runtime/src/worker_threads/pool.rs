@@ -11,13 +11,13 @@ use super::lockstep::{DeferredRoundWork, Lockstep};
 use super::moving_average::MovingAverage;
 use super::round::RoundContext;
 use crate::clock;
-use crossbeam::channel::{bounded, Receiver, Sender};
+use crossbeam::channel::{Receiver, Sender, bounded};
 use rangekv_store::event::Outbox;
 use rangekv_store::worker::{AssignedRound, SecondaryWorker, Worker};
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{Builder, Scope};
 
 /// The load is measured over this time, ns.

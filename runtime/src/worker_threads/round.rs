@@ -14,7 +14,7 @@ use crate::fair_share::WorkOwner;
 use crate::running_node::RunningNode;
 use crate::snapshots::SnapshotSender;
 use rangekv_proto::StoreId;
-use rangekv_store::event::{is_refusable, ClockReading, Event, OffloadedWork, Outbox};
+use rangekv_store::event::{ClockReading, Event, OffloadedWork, Outbox, is_refusable};
 use rangekv_store::metrics::MessageDrop;
 use rangekv_store::wire::{self, RaftEnvelope};
 use rangekv_store::worker::Worker;

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use rangekv_net::poll::ports::{PollRegistrar, PolledSockets};
 use rangekv_store::worker::stall::STUCK_NS;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
@@ -87,10 +87,12 @@ impl Watchdog {
         crate::spawn_thread("watchdog-api", move || {
             watch_frontends(&frontends, &runtime)
         })?;
-        crate::spawn_thread("watchdog", move || loop {
-            std::thread::sleep(POLL_INTERVAL);
-            if watch.poll(self.pulse.step()) >= Duration::from_nanos(STUCK_NS) {
-                self.stand_in(watch.step);
+        crate::spawn_thread("watchdog", move || {
+            loop {
+                std::thread::sleep(POLL_INTERVAL);
+                if watch.poll(self.pulse.step()) >= Duration::from_nanos(STUCK_NS) {
+                    self.stand_in(watch.step);
+                }
             }
         })
     }

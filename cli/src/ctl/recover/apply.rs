@@ -1,7 +1,7 @@
 //! Carries out one survivor's part of a plan.
 
-use super::survey::StoppedStore;
 use super::RecoverApplyArgs;
+use super::survey::StoppedStore;
 use crate::terminal::output;
 use anyhow::Context;
 use prost::Message;
@@ -13,7 +13,7 @@ use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
 use rangekv_pd::keys;
 use rangekv_pd::state::StoreState;
 use rangekv_proto::internal::StoreRecord;
-use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeId, StoreId};
 use rangekv_store::log::RaftLog;
 use rangekv_store::payload::{self, EntryPayload, Writes};
 use rangekv_store::unsafe_recovery::SurvivingReplica;

@@ -4,17 +4,17 @@ use anyhow::Context;
 use prost::Message as _;
 use rangekv_model::eval::View;
 use rangekv_node::identity::address_book::AddressBook;
-use rangekv_node::identity::{witness, DataDir, Identity};
-use rangekv_node::recover::survey::{StoreSurvey, SurveyedReplica, FORMAT};
+use rangekv_node::identity::{DataDir, Identity, witness};
+use rangekv_node::recover::survey::{FORMAT, StoreSurvey, SurveyedReplica};
 use rangekv_pd::keys;
 use rangekv_pd::state::StoreState;
+use rangekv_proto::RangeId;
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::StoreRecord;
-use rangekv_proto::RangeId;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
+use rangekv_store::log::ReplicaTombstone;
 use rangekv_store::log::disk::FileDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
-use rangekv_store::log::ReplicaTombstone;
 use rangekv_store::meta;
 use rangekv_store::unsafe_recovery::SurvivingReplica;
 use rangekv_store::worker::inspection::inspect;
@@ -49,7 +49,9 @@ impl StoppedStore {
         let data = DataDir::open(path)?;
         let identity = data.identity().cloned().context("it has no identity")?;
         if let Some(why) = witness::read_verdict(&*data.files, data.incarnation())? {
-            anyhow::bail!("{shown} is shut out and does not start again, so it counts as lost: {why}. The runbook `store-shut-out` has more");
+            anyhow::bail!(
+                "{shown} is shut out and does not start again, so it counts as lost: {why}. The runbook `store-shut-out` has more"
+            );
         }
         if !data.initial_ranges()?.is_empty() {
             anyhow::bail!("{shown} has never run: its first ranges are not made yet");

@@ -1,6 +1,6 @@
 //! Metrics of this store's frontends: requests by name, errors by kind, latencies, bytes.
 
-use super::{counter, gauge, labelled, MetricFamily, MetricKind, MetricUnit, SampleValue};
+use super::{MetricFamily, MetricKind, MetricUnit, SampleValue, counter, gauge, labelled};
 use crate::http::routes::StatusServerState;
 use crate::http::server::FrontendCounters;
 use rangekv_router_redis::metrics::{FrontendMetricsSnapshot, LATENCY_BOUNDS_US};
@@ -84,15 +84,38 @@ pub(super) fn of(frontends: &[FrontendCounts]) -> Vec<MetricFamily> {
         "rangekv_frontend_connections",
         "Open connections, by frontend.",
     );
-    vec![requests, errors, latency,
-each(connections, |it| Some(it.connections)),
-count("rangekv_frontend_connections_accepted_total", "Connections accepted, by frontend.", |it| Some(it.accepted)),
-count("rangekv_frontend_connections_refused_total", "Connections refused because there were too many, by frontend.", |it| Some(it.refused)),
-count("rangekv_frontend_connections_cut_off_total", "Connections closed because their clients sent requests and did not read the answers, by \
-             frontend.", |it| it.cut_off),
-count("rangekv_frontend_received_bytes_total", "Bytes received, by frontend.", |it| Some(it.snapshot.bytes_in)),
-count("rangekv_frontend_sent_bytes_total", "Bytes sent, by frontend.", |it| Some(it.snapshot.bytes_out)),
-]
+    vec![
+        requests,
+        errors,
+        latency,
+        each(connections, |it| Some(it.connections)),
+        count(
+            "rangekv_frontend_connections_accepted_total",
+            "Connections accepted, by frontend.",
+            |it| Some(it.accepted),
+        ),
+        count(
+            "rangekv_frontend_connections_refused_total",
+            "Connections refused because there were too many, by frontend.",
+            |it| Some(it.refused),
+        ),
+        count(
+            "rangekv_frontend_connections_cut_off_total",
+            "Connections closed because their clients sent requests and did not read the answers, by \
+             frontend.",
+            |it| it.cut_off,
+        ),
+        count(
+            "rangekv_frontend_received_bytes_total",
+            "Bytes received, by frontend.",
+            |it| Some(it.snapshot.bytes_in),
+        ),
+        count(
+            "rangekv_frontend_sent_bytes_total",
+            "Bytes sent, by frontend.",
+            |it| Some(it.snapshot.bytes_out),
+        ),
+    ]
 }
 
 pub(super) fn histogram(buckets: &[u64], sum_us: u64) -> SampleValue {

@@ -1,8 +1,8 @@
 //! The metric of the health checks, on which all alerts rest.
 
-use super::{gauge, MetricFamily, SampleValue};
+use super::{MetricFamily, SampleValue, gauge};
 use rangekv_node::admin::ClusterAdmin;
-use rangekv_node::health::{checks, FailingCheck};
+use rangekv_node::health::{FailingCheck, checks};
 use rangekv_runtime::running_node::RunningNode;
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Metrics of imports and of a standby. Every node has them, so that an importer that has died shows.
 
-use super::{gauge, MetricFamily, SampleValue};
+use super::{MetricFamily, SampleValue, gauge};
 use rangekv_node::admin::wire::{ImportInfo, RestoreInfo};
 
 /// A process writes its record more often than this, ms.
@@ -21,20 +21,39 @@ pub(super) fn of(loads: &[RestoreInfo]) -> [MetricFamily; 5] {
     let lags = loads.iter().filter_map(|it| it.lag_ms);
     [
         lags.fold(
-            gauge("rangekv_standby_lag_seconds", "Age of the restore point that a standby has loaded. Absent on other clusters."),
+            gauge(
+                "rangekv_standby_lag_seconds",
+                "Age of the restore point that a standby has loaded. Absent on other clusters.",
+            ),
             |family, ms| family.with(SampleValue::Number(ms as f64 / 1e3)),
         ),
-        family("rangekv_import_keys", "Keys or items that an import has copied.", |it, _| SampleValue::Whole(it.keys)),
+        family(
+            "rangekv_import_keys",
+            "Keys or items that an import has copied.",
+            |it, _| SampleValue::Whole(it.keys),
+        ),
         family(
             "rangekv_import_lag_seconds",
             "Age of the oldest change that an import has received and not applied. It grows while the importer is silent.",
             |it, silent_ms| SampleValue::Number((it.lag_ms + silent_ms) as f64 / 1e3),
         ),
-        family("rangekv_import_lag_bytes", "Size of the changes that an import has received and not applied.", |it, _| SampleValue::Whole(it.lag_bytes)),
+        family(
+            "rangekv_import_lag_bytes",
+            "Size of the changes that an import has received and not applied.",
+            |it, _| SampleValue::Whole(it.lag_bytes),
+        ),
         family(
             "rangekv_import_ready",
             "1 if an import is ready for its cut-over: it runs, follows its source, and has found no difference.",
-            |it, silent_ms| SampleValue::Whole((it.phase == "following" && silent_ms == 0 && it.differences == 0 && it.failure.is_none()).into()),
+            |it, silent_ms| {
+                SampleValue::Whole(
+                    (it.phase == "following"
+                        && silent_ms == 0
+                        && it.differences == 0
+                        && it.failure.is_none())
+                    .into(),
+                )
+            },
         ),
     ]
 }

@@ -2,7 +2,7 @@
 
 use super::{MetricFamily, SampleValue};
 use rangekv_store::metrics::MetricSample;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 /// A JSON object with all `families` by name.
 pub fn json(families: &[MetricFamily]) -> Json {

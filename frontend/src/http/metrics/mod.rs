@@ -26,7 +26,7 @@ mod transactions;
 mod tests;
 
 pub use json::json;
-pub use text::{text, CONTENT_TYPE};
+pub use text::{CONTENT_TYPE, text};
 
 use super::routes::StatusServerState;
 use rangekv_node::admin::backups::{backup_info, restore_infos};

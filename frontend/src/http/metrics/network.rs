@@ -1,6 +1,6 @@
 //! Metrics of the network between stores, and of TLS.
 
-use super::{counter, gauge, labelled, MetricFamily};
+use super::{MetricFamily, counter, gauge, labelled};
 use rangekv_proto::checked_codec::damaged_messages;
 use rangekv_runtime::secure::certificate_info::CertificateInfo;
 

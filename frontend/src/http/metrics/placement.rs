@@ -1,11 +1,11 @@
 //! Metrics of the placement driver, on the store that leads it.
 
-use super::{counter, gauge, labelled, MetricFamily, SampleValue};
+use super::{MetricFamily, SampleValue, counter, gauge, labelled};
 use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::move_progress::MoveProgress;
 use rangekv_pd::schedule::split_ranges::SplitVeto;
-use rangekv_proto::internal::PlacementState;
 use rangekv_proto::StoreId;
+use rangekv_proto::internal::PlacementState;
 use rangekv_runtime::clock::now_ms;
 use rangekv_runtime::running_node::RunningNode;
 use std::time::Duration;
@@ -77,7 +77,8 @@ pub(super) fn of(facts: &PlacementGauges) -> Vec<MetricFamily> {
         "rangekv_placement_proposals_total",
         "Operators that schedulers have proposed; from 0 with each term of the placement driver.",
     );
-    let share = gauge("rangekv_placement_cross_range_ratio",
+    let share = gauge(
+        "rangekv_placement_cross_range_ratio",
         "The part of the cluster's requests that are transactions across ranges, from 0 to 1, over the last few seconds.",
     );
     let not_split = gauge(
@@ -92,15 +93,35 @@ pub(super) fn of(facts: &PlacementGauges) -> Vec<MetricFamily> {
     });
     let (entries, missed_ms) = facts.catching_up;
     vec![
-labelled(running, "scheduler", facts.running.iter().copied()),
-labelled(proposed, "scheduler", facts.proposed.iter().copied()),
-labelled(not_split, "reason", vetoes),
-share.with(SampleValue::Number(facts.cross_range_share)),
-whole("rangekv_placement_ranges_under_replicated", "Ranges with fewer healthy voters than they should have.", facts.under_replicated),
-whole("rangekv_placement_moves_left_bytes", "Estimated size of the replicas that are still to be copied between stores.", facts.moves.left_bytes),
-whole("rangekv_placement_moves_left_seconds", "How long the copying goes on at its pace so far; 0 until the first replica has arrived.", facts.moves.left_ms.unwrap_or(0).div_ceil(1_000)),
-whole("rangekv_placement_catching_up_entries", "Log entries that the voters on live stores miss while they lag.", entries),
-whole("rangekv_placement_catching_up_seconds", "How long the stores need for these entries at their pace so far; 0 if there is no \
-             estimate.", missed_ms.div_ceil(1_000)),
-]
+        labelled(running, "scheduler", facts.running.iter().copied()),
+        labelled(proposed, "scheduler", facts.proposed.iter().copied()),
+        labelled(not_split, "reason", vetoes),
+        share.with(SampleValue::Number(facts.cross_range_share)),
+        whole(
+            "rangekv_placement_ranges_under_replicated",
+            "Ranges with fewer healthy voters than they should have.",
+            facts.under_replicated,
+        ),
+        whole(
+            "rangekv_placement_moves_left_bytes",
+            "Estimated size of the replicas that are still to be copied between stores.",
+            facts.moves.left_bytes,
+        ),
+        whole(
+            "rangekv_placement_moves_left_seconds",
+            "How long the copying goes on at its pace so far; 0 until the first replica has arrived.",
+            facts.moves.left_ms.unwrap_or(0).div_ceil(1_000),
+        ),
+        whole(
+            "rangekv_placement_catching_up_entries",
+            "Log entries that the voters on live stores miss while they lag.",
+            entries,
+        ),
+        whole(
+            "rangekv_placement_catching_up_seconds",
+            "How long the stores need for these entries at their pace so far; 0 if there is no \
+             estimate.",
+            missed_ms.div_ceil(1_000),
+        ),
+    ]
 }

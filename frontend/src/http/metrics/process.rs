@@ -3,7 +3,7 @@
 //! The names are those of Prometheus's own client libraries. Values that the system does not
 //! provide are left out.
 
-use super::{counter, gauge, MetricFamily, SampleValue};
+use super::{MetricFamily, SampleValue, counter, gauge};
 use rangekv_runtime::procfs;
 use std::fs;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Metrics of Pub/Sub: subscriptions, messages, and lost messages.
 
-use super::{counter, gauge, labelled, MetricFamily};
+use super::{MetricFamily, counter, gauge, labelled};
 use rangekv_router_redis::pubsub::PubSubMetrics;
 
 /// The metric families of this node's Pub/Sub.

@@ -1,6 +1,6 @@
 //! Metrics of search.
 
-use super::{gauge, MetricFamily, SampleValue};
+use super::{MetricFamily, SampleValue, gauge};
 use rangekv_model_search::StoreIndexes;
 
 /// Without `indexes`, all are 0.

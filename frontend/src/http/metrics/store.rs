@@ -1,7 +1,7 @@
 //! Metrics of this store: its own, its view of the cluster, and those of its worker, Raft log and
 //! state engine.
 
-use super::{counter, gauge, MetricFamily, SampleValue};
+use super::{MetricFamily, SampleValue, counter, gauge};
 use rangekv_pd::heartbeat::LaggingVoters;
 use rangekv_proto::StoreId;
 use rangekv_runtime::running_node::RunningNode;

@@ -1,7 +1,7 @@
 //! Metrics of Redis's databases and users, and of DynamoDB's tables.
 
 use super::frontends::histogram;
-use super::{counter, gauge, MetricFamily, MetricKind, MetricUnit, SampleValue};
+use super::{MetricFamily, MetricKind, MetricUnit, SampleValue, counter, gauge};
 use rangekv_node::admin::tenants::TenantReport;
 use std::borrow::Cow;
 
@@ -10,14 +10,38 @@ const SERIES_MAX: usize = 256;
 
 pub(super) fn of(all: &TenantReport) -> Vec<MetricFamily> {
     let mut sums = [
-        gauge("rangekv_tenant_keys", "Keys of a database or items of a table, in the ranges that this store leads. An estimate."),
-        gauge("rangekv_tenant_bytes", "Data of a database or table before compression, in the ranges that this store leads. An estimate."),
-        counter("rangekv_tenant_requests_total", "Requests that this node has answered, by database or table."),
-        counter("rangekv_tenant_errors_total", "Requests that this node has answered with an error, by database or table."),
-        counter("rangekv_tenant_evicted_keys_total", "Keys of a database that this store has evicted for maxmemory."),
-        gauge("rangekv_tenant_maxmemory_bytes", "A database's own maxmemory; 0 if it has none."),
-        counter("rangekv_tenant_keyspace_hits_total", "Keys of a database that this store's reads have found."),
-        counter("rangekv_tenant_keyspace_misses_total", "Keys of a database that this store's reads have not found."),
+        gauge(
+            "rangekv_tenant_keys",
+            "Keys of a database or items of a table, in the ranges that this store leads. An estimate.",
+        ),
+        gauge(
+            "rangekv_tenant_bytes",
+            "Data of a database or table before compression, in the ranges that this store leads. An estimate.",
+        ),
+        counter(
+            "rangekv_tenant_requests_total",
+            "Requests that this node has answered, by database or table.",
+        ),
+        counter(
+            "rangekv_tenant_errors_total",
+            "Requests that this node has answered with an error, by database or table.",
+        ),
+        counter(
+            "rangekv_tenant_evicted_keys_total",
+            "Keys of a database that this store has evicted for maxmemory.",
+        ),
+        gauge(
+            "rangekv_tenant_maxmemory_bytes",
+            "A database's own maxmemory; 0 if it has none.",
+        ),
+        counter(
+            "rangekv_tenant_keyspace_hits_total",
+            "Keys of a database that this store's reads have found.",
+        ),
+        counter(
+            "rangekv_tenant_keyspace_misses_total",
+            "Keys of a database that this store's reads have not found.",
+        ),
     ];
     let mut latency = MetricFamily::new(
         "rangekv_tenant_request_seconds",
@@ -50,9 +74,18 @@ pub(super) fn of(all: &TenantReport) -> Vec<MetricFamily> {
         latency.add(labels, histogram(&buckets, it.time_us));
     }
     let mut users = [
-        counter("rangekv_user_requests_total", "Redis commands that this node has answered, by user. A caller that may not read keys gets one sum, with an empty name."),
-        counter("rangekv_user_traffic_bytes_total", "Bytes received and sent, by Redis user."),
-        counter("rangekv_user_throttled_seconds_total", "Time for which connections have waited because of their user's present limit."),
+        counter(
+            "rangekv_user_requests_total",
+            "Redis commands that this node has answered, by user. A caller that may not read keys gets one sum, with an empty name.",
+        ),
+        counter(
+            "rangekv_user_traffic_bytes_total",
+            "Bytes received and sent, by Redis user.",
+        ),
+        counter(
+            "rangekv_user_throttled_seconds_total",
+            "Time for which connections have waited because of their user's present limit.",
+        ),
     ];
     for (name, it) in all.users.iter().take(SERIES_MAX) {
         let waited = SampleValue::Number(it.throttled_ms as f64 / 1e3);

@@ -2,12 +2,12 @@
 
 use super::deprecated::MetricLabelRename;
 use super::*;
-use rangekv_node::flow_control::{kinds, Debt, DebtReading, Tenant};
+use rangekv_node::flow_control::{Debt, DebtReading, Tenant, kinds};
 use rangekv_router_redis::metrics::{FrontendMetrics, RESP_ERRORS};
+use rangekv_store::engine::StateEngine;
 use rangekv_store::engine::record_cache::CachedEngine;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::statistics::StatisticsEngine;
-use rangekv_store::engine::StateEngine;
 use rangekv_store::metrics::{Histogram, Metrics};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::{MetricFamily, MetricKind, MetricUnit, SampleValue};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{text::encode, DescriptorEncoder, MetricEncoder, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text::encode};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry;
 use std::fmt;

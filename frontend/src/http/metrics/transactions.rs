@@ -1,17 +1,19 @@
 //! Metrics of the transactions across ranges that this node runs as a gateway, and of writes whose outcome it had to ask for.
 
-use super::{counter, labelled, MetricFamily};
+use super::{MetricFamily, counter, labelled};
 use rangekv_router::ambiguous_result;
 use rangekv_router::txn::TxnMetrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The metrics made from the gateway's counters.
 pub(super) fn of(metrics: &TxnMetrics) -> Vec<MetricFamily> {
-    let ended = counter("rangekv_gateway_transactions_total",
+    let ended = counter(
+        "rangekv_gateway_transactions_total",
         "Transactions of this node's clients that locked keys in several ranges, by outcome. refused: a condition did not hold, \
          outside a batch; unknown: a range did not answer in time.",
     );
-    let repeated = counter("rangekv_gateway_transaction_repeats_total",
+    let repeated = counter(
+        "rangekv_gateway_transaction_repeats_total",
         "Tries at transactions across ranges that ended without an outcome, by reason. conflict: another one held \
          a key; disturbed: a range had another leader or other bounds, or did not answer; changed: what was read was \
          not of one moment.",
@@ -97,7 +99,8 @@ pub(super) fn of_ambiguous_results(
          became of them.",
         count(&metrics.asked),
     );
-    let found = counter("rangekv_gateway_outcomes_found_total",
+    let found = counter(
+        "rangekv_gateway_outcomes_found_total",
         "What gateways found out about such writes. done: the write had taken effect, and the client got its reply; \
          absent: it had not, and was sent again; unknown: the client got an error, because nobody knew in time.",
     );

@@ -3,9 +3,9 @@
 
 pub mod runbook;
 
-use super::answer::{bytes_response, digest, with_etag, HttpError};
+use super::answer::{HttpError, bytes_response, digest, with_etag};
 use axum::extract::Path;
-use axum::http::{header, HeaderMap, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \

@@ -5,7 +5,7 @@ use crate::http::answer::HttpError;
 use axum::extract::Path;
 use axum::http::HeaderMap;
 use axum::response::Response;
-use pulldown_cmark::{html, Event, Options, Parser, Tag, TagEnd};
+use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd, html};
 use rangekv_node::health::checks::{self, HealthCheckSpec};
 
 /// `GET /runbooks/{check}`

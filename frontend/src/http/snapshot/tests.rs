@@ -113,11 +113,13 @@ fn ranges_cover_slots() {
     assert_eq!(databases(&inside), Some([(1, 0), (255, 16383)]));
     (inside.start, inside.end) = ("20404005".into(), "2040c000".into());
     assert_eq!(databases(&inside), Some([(1, 5), (2, 16383)]));
-    assert!(snapshot
-        .overview
-        .ranges
-        .iter()
-        .all(|it| databases(it).is_none()));
+    assert!(
+        snapshot
+            .overview
+            .ranges
+            .iter()
+            .all(|it| databases(it).is_none())
+    );
 }
 
 #[test]

@@ -8,12 +8,12 @@ mod migrate;
 
 use bytes::Bytes;
 use rangekv_model_redis::reply;
+use rangekv_node::admin::ClusterAdmin;
 use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::stores::store_name;
-use rangekv_node::admin::ClusterAdmin;
 use rangekv_node::backups::flush_points;
 use rangekv_node::redis::{metaraft, wait};
-use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, ReplicaRole, ReplySink, Route, StoreId};
 use rangekv_router::retry::RouterError;
 use rangekv_router_redis::session::LocalNodeTask;
 use rangekv_runtime::running_node::RunningNode;
@@ -81,11 +81,11 @@ pub async fn run(node: Arc<RunningNode>, node_request: LocalNodeTask) -> Bytes {
             ClusterAdmin::of(&node).change_metadata(edit).await
         }
         LocalNodeTask::Search(command, user, reader) => {
-            return rangekv_runtime::search::answer(&node, &command, user, reader).await
+            return rangekv_runtime::search::answer(&node, &command, user, reader).await;
         }
         LocalNodeTask::Migrate(job) => return migrate::run(&node, &job).await,
         LocalNodeTask::FlushPoint(name) => {
-            return reply::int(flush_points::take(&node.node, name).await as i64)
+            return reply::int(flush_points::take(&node.node, name).await as i64);
         }
         LocalNodeTask::Save => save(&node).await,
         LocalNodeTask::Sleep(ms) => {

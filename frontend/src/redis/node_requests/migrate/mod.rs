@@ -19,8 +19,8 @@ mod server;
 use super::error;
 use bytes::Bytes;
 use futures::future::join_all;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
-use rangekv_model_redis::internal::{migrate, InternalCommand};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
+use rangekv_model_redis::internal::{InternalCommand, migrate};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::types::generic::dump;
@@ -33,7 +33,7 @@ use rangekv_router_redis::reply as parse;
 use rangekv_router_redis::session::Migration;
 use rangekv_runtime::clock;
 use rangekv_runtime::running_node::RunningNode;
-use server::{command, TargetConnection};
+use server::{TargetConnection, command};
 use std::time::{Duration, Instant};
 
 /// A range has this long to answer.

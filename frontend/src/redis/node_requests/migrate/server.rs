@@ -322,9 +322,11 @@ mod tests {
         let own = says("# Server\r\nrangekv_cluster:0000000000000007\r\n");
         assert!(connect(&own, 0).await.is_err());
         assert!(connect(&own, 1).await.is_ok());
-        assert!(connect(&says("rangekv_cluster:0000000000000008\r\n"), 0)
-            .await
-            .is_ok());
+        assert!(
+            connect(&says("rangekv_cluster:0000000000000008\r\n"), 0)
+                .await
+                .is_ok()
+        );
         assert!(
             connect(&says("server_name:valkey\r\n"), 0)
                 .await

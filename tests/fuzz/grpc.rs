@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use http_body_util::Full;
 use prost::Message;
-use rangekv_proto::{admin, internal, RangeDescriptor};
+use rangekv_proto::{RangeDescriptor, admin, internal};
 use tonic::codec::{Codec, Streaming};
 use tonic_prost::ProstCodec;
 

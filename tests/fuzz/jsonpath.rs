@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_model::memory::briefly;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::RedisModel;
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::layout::value::ValueRecord;
 use rangekv_model_redis::types::json;
-use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
 

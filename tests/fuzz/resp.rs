@@ -1,6 +1,6 @@
 //! Bytes at the Redis port. The commands don't depend on how the bytes are cut, and none is served without a password.
 
-use crate::common::{session, Faults, World};
+use crate::common::{Faults, World, session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::acl::AclRights;
 use rangekv_model_redis::table::spec;

@@ -1,6 +1,6 @@
 //! Runs `rangekv ctl --json` against a cluster.
 
-use crate::cluster::{rangekv, until, Cluster};
+use crate::cluster::{Cluster, rangekv, until};
 use rangekv_model_redis::layout::keys::{self, Database};
 use serde_json::Value;
 use std::process::Command;

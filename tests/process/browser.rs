@@ -2,7 +2,7 @@
 //! is JSON followed by a zero byte.
 
 use crate::cluster::until;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};

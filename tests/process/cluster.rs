@@ -5,7 +5,7 @@
 //! 127.0.0.1.
 
 use crate::process::Process;
-use crate::resp::{describe, RedisClient, Reply};
+use crate::resp::{RedisClient, Reply, describe};
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};

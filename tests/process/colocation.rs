@@ -1,7 +1,7 @@
 //! Ranges and transactions: plain SETs split a keyspace, a queue gets it merged again, and then keeps it whole.
 
 use crate::admin::ask;
-use crate::cluster::{until, Cluster, TIME_BUDGET};
+use crate::cluster::{Cluster, TIME_BUDGET, until};
 use crate::interfaces::status::{gauge, metric};
 use crate::resp::{RedisClient, Reply};
 use serde_json::Value;

@@ -7,7 +7,7 @@
 //! A refused write must never become visible: the server has promised that nothing was written.
 
 use crate::cluster::TIME_BUDGET;
-use crate::resp::{describe, CallError, RedisClient, Reply};
+use crate::resp::{CallError, RedisClient, Reply, describe};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -192,7 +192,7 @@ fn read_back(client: &mut RedisClient, key: &str) -> Option<String> {
     loop {
         match client.call(&[b"GET", key.as_bytes()]) {
             Ok(Reply::Bulk(value)) => {
-                return value.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+                return value.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
             }
             other if Instant::now() > deadline => panic!("{key} can't be read: {other:?}"),
             _ => std::thread::sleep(Duration::from_millis(20)),

@@ -1,6 +1,6 @@
 //! SIGHUP, and a log that can't be written.
 
-use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
+use crate::cluster::{Cluster, Node, TIME_BUDGET, rangekv, until};
 use crate::process::Process;
 use std::path::Path;
 

@@ -2,8 +2,8 @@
 //! replicas changes, while writers see no errors.
 
 use crate::admin::{ask, stop_balancing};
-use crate::cluster::{until, Cluster, Node, TIME_BUDGET};
-use crate::resp::{describe, Reply};
+use crate::cluster::{Cluster, Node, TIME_BUDGET, until};
+use crate::resp::{Reply, describe};
 use crate::writers::Writers;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

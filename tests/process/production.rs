@@ -1,10 +1,10 @@
 //! What a team needs in its first month: clients that fail over, a cache that evicts, zones, a view of its load, and search. The scripts in
 //! tests/production start their own nodes.
 
-use crate::cluster::{until, Cluster, Node};
+use crate::cluster::{Cluster, Node, until};
 use crate::interfaces::security::check;
 use ::redis::sentinel::{SentinelClient, SentinelServerType};
-use ::redis::{cmd, Connection, ConnectionAddr};
+use ::redis::{Connection, ConnectionAddr, cmd};
 use std::process::Command;
 
 #[test]

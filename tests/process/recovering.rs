@@ -2,7 +2,7 @@
 //! and the survivors serve the data that had reached them.
 
 use crate::admin::ask;
-use crate::cluster::{rangekv, until, Cluster};
+use crate::cluster::{Cluster, rangekv, until};
 use crate::resp::Reply;
 use serde_json::Value;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! What a release consists of: the package, the tarball, and the workflows that test it. Also the upgrade from earlier
 //! releases, whose scripts are in tests/upgrade.
 
-use crate::cluster::{take_turn, Cluster, TIME_BUDGET};
+use crate::cluster::{Cluster, TIME_BUDGET, take_turn};
 use crate::interfaces::grpc::python;
 use crate::process::Process;
 use rangekv_testing::skip;

@@ -1,9 +1,9 @@
 //! Ranges split, leaderships move and Raft logs are truncated while nodes are killed.
 
 use crate::admin::{ask, command};
-use crate::cluster::{until, Cluster, TIME_BUDGET};
+use crate::cluster::{Cluster, TIME_BUDGET, until};
 use crate::process::Process;
-use crate::resp::{describe, Reply};
+use crate::resp::{Reply, describe};
 use crate::stale::Probe;
 use crate::writers::Writers;
 use rand::rngs::SmallRng;

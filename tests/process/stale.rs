@@ -9,7 +9,7 @@
 //! may take effect later, so no other write may follow it.
 
 use crate::client_pool::ClientPool;
-use crate::resp::{describe, CallError, RedisClient, Reply};
+use crate::resp::{CallError, RedisClient, Reply, describe};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;

@@ -1,10 +1,10 @@
 //! Nodes start, wait for their cluster, stop, and restart.
 
 use crate::admin::ask;
-use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
+use crate::cluster::{Cluster, Node, TIME_BUDGET, rangekv, until};
 use crate::interfaces::status::metric;
-use crate::process::{children, Process};
-use crate::resp::{describe, RedisClient, Reply};
+use crate::process::{Process, children};
+use crate::resp::{RedisClient, Reply, describe};
 use crate::writers::Writers;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};

@@ -1,7 +1,7 @@
 //! `rangekv ctl` against a real cluster: the effects of its commands, and their exit statuses.
 
 use crate::admin::{ask, command, stop_balancing};
-use crate::cluster::{rangekv, until, Cluster};
+use crate::cluster::{Cluster, rangekv, until};
 use crate::writers::Writers;
 use serde_json::Value;
 

@@ -4,8 +4,8 @@ use crate::client_pool::ClientPool;
 use crate::ledger::{Ledger, Outcome, Record, WriteKind};
 use rand::RngExt;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 

@@ -3,13 +3,13 @@
 
 use crate::admin::{ask, stop_balancing};
 use crate::cluster::{Cluster, TIME_BUDGET};
-use crate::resp::{describe, CallError, RedisClient, Reply};
+use crate::resp::{CallError, RedisClient, Reply, describe};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,9 @@
 //! The connections between stores break, and no process stops.
 
 use crate::admin::{ask, leader_of, stop_balancing};
-use crate::cluster::{until, Cluster, Node};
+use crate::cluster::{Cluster, Node, until};
 use crate::resp::Reply;
-use rustix::process::{pidfd_getfd, pidfd_open, Pid, PidfdFlags, PidfdGetfdFlags};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 

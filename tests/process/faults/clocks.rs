@@ -1,9 +1,9 @@
 //! Wall clocks that jump. Leases are measured by the monotonic clock, so no jump may cause a stale
 //! read. Keys expire by the clocks of the majority.
 
-use crate::cluster::{rangekv, until, Cluster, TIME_BUDGET};
+use crate::cluster::{Cluster, TIME_BUDGET, rangekv, until};
 use crate::interfaces::status::gauge;
-use crate::resp::{describe, RedisClient, Reply};
+use crate::resp::{RedisClient, Reply, describe};
 use crate::stale::Probe;
 use std::path::PathBuf;
 

@@ -1,9 +1,9 @@
 //! Some or all nodes are killed with SIGKILL, and restart.
 
 use crate::admin::{ask, leader_of};
-use crate::cluster::{until, Cluster, TIME_BUDGET};
+use crate::cluster::{Cluster, TIME_BUDGET, until};
 use crate::interfaces::status::metric;
-use crate::resp::{describe, Reply};
+use crate::resp::{Reply, describe};
 use crate::writers::Writers;
 use std::time::{Duration, Instant};
 

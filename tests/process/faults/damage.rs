@@ -1,13 +1,13 @@
 //! Bytes change on a store's disk. Its replica is reported and replaced, and no client sees them.
 
 use crate::admin::{ask, command, keep_leaders, leader_of};
-use crate::cluster::{until, Cluster, Node};
-use crate::resp::{describe, Reply};
+use crate::cluster::{Cluster, Node, until};
+use crate::resp::{Reply, describe};
 use rangekv_model::eval::View;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::{StateEngine, WriteBatch};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;

@@ -7,7 +7,9 @@ use std::process::Command;
 #[test]
 #[ignore = "long tier"]
 fn every_step_of_the_drill_ends_well() {
-    run("--keys 10000 --ranges 8 --rate 300 --away 2 --limp-period 0.4 --window 1 --rest 0 --time-budget 120");
+    run(
+        "--keys 10000 --ranges 8 --rate 300 --away 2 --limp-period 0.4 --window 1 --rest 0 --time-budget 120",
+    );
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! A store on a small disk is filled and emptied, alone and in a cluster.
 
 use crate::admin::ask;
-use crate::cluster::{until, Cluster, TIME_BUDGET};
-use crate::disk::{own_mounts, SmallDisk};
-use crate::resp::{describe, Reply};
+use crate::cluster::{Cluster, TIME_BUDGET, until};
+use crate::disk::{SmallDisk, own_mounts};
+use crate::resp::{Reply, describe};
 use crate::writers::Writers;
 
 const DISK_MIB: u64 = 400;

@@ -100,7 +100,9 @@ fn a_recovery_does_not_count_stale_survivors_as_members() {
 
 #[test]
 fn a_sample_of_damaged_files_loses_no_write() {
-    check("../faults/damaged_files.py one:*MANIFEST*:cut one:*CURRENT:missing one:log/*newest:cut one:STORES:bit");
+    check(
+        "../faults/damaged_files.py one:*MANIFEST*:cut one:*CURRENT:missing one:log/*newest:cut one:STORES:bit",
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! (`tests/sim/src/measures/hung_disk.rs`).
 
 use crate::admin::ask;
-use crate::cluster::{until, Cluster, TIME_BUDGET};
+use crate::cluster::{Cluster, TIME_BUDGET, until};
 use crate::resp::describe;
 use crate::writers::Writers;
 

@@ -4,7 +4,7 @@
 //! above the thresholds. The simulation checks how soon leaders move (`tests/sim/src/measures/limp.rs`).
 
 use crate::admin::ask;
-use crate::cluster::{until, Cluster, TIME_BUDGET};
+use crate::cluster::{Cluster, TIME_BUDGET, until};
 use crate::interfaces::status::metric;
 use crate::process::send;
 use crate::writers::Writers;

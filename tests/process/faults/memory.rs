@@ -1,6 +1,6 @@
 //! Stores in control groups whose memory is short.
 
-use crate::cluster::{until, Cluster, TIME_BUDGET};
+use crate::cluster::{Cluster, TIME_BUDGET, until};
 use crate::writers::Writers;
 use std::io::Write;
 use std::net::TcpStream;

@@ -1,7 +1,7 @@
 //! A node is paused while it serves requests, and resumes without knowing that it was paused.
 
 use crate::cluster::{Cluster, TIME_BUDGET};
-use crate::resp::{describe, RedisClient};
+use crate::resp::{RedisClient, describe};
 use crate::stale::Probe;
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
 //! Power cuts: a node is killed, and all data that its system had not yet written to the disk is
 //! lost.
 
-use crate::cluster::{until, Cluster, TIME_BUDGET};
-use crate::disk::{own_mounts, Disk};
+use crate::cluster::{Cluster, TIME_BUDGET, until};
+use crate::disk::{Disk, own_mounts};
 use crate::ledger::{Ledger, Outcome};
-use crate::resp::{describe, Reply};
+use crate::resp::{Reply, describe};
 use crate::writers::Writers;
 use std::path::Path;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! A command that crashes its store costs the range one replica, however often it is sent.
 
 use crate::admin::{keep_leaders, leader_of};
-use crate::cluster::{until, Cluster};
+use crate::cluster::{Cluster, until};
 use crate::resp::Reply;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Access keys close the DynamoDB frontend of every node, and it stays closed after a crash.
 
 use super::grpc::python;
-use crate::cluster::{until, Cluster, Node};
+use crate::cluster::{Cluster, Node, until};
 use std::process::Command;
 
 /// The answer to a ListTables over HTTP/2, once the node serves. curl signs it if `key` has `ID:SECRET`.

@@ -2,7 +2,7 @@
 
 use super::grpc::python;
 use super::status::metric;
-use crate::cluster::{until, Cluster, Node};
+use crate::cluster::{Cluster, Node, until};
 use std::process::{Command, Stdio};
 
 #[test]

@@ -1,7 +1,7 @@
 //! Keyspace notifications and client-side caches in a cluster whose leaders fail.
 
 use crate::admin::{ask, keep_leaders_through_stalls};
-use crate::cluster::{until, Cluster, Node};
+use crate::cluster::{Cluster, Node, until};
 use crate::resp::{RedisClient, Reply};
 use std::collections::BTreeSet;
 

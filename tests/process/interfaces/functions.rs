@@ -1,6 +1,6 @@
 //! Functions are known on every node when the client hears so, and after a restart of all nodes.
 
-use crate::cluster::{until, Cluster, Node};
+use crate::cluster::{Cluster, Node, until};
 use crate::resp::Reply;
 use std::time::{Duration, Instant};
 

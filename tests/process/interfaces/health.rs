@@ -1,7 +1,7 @@
 //! All tools show the same checks, with a majority and without.
 
 use super::status::{get, metric};
-use crate::cluster::{rangekv, until, Cluster, Node};
+use crate::cluster::{Cluster, Node, rangekv, until};
 use crate::resp::describe;
 
 /// Repeats `rangekv ctl status` at `node` until it exits with `code` and prints all `lines`.

@@ -1,7 +1,7 @@
 //! DynamoDB's secondary indexes and streams through Python's libraries, while ranges split and nodes are killed.
 
 use super::grpc::python;
-use crate::cluster::{rangekv, until, Cluster};
+use crate::cluster::{Cluster, rangekv, until};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 

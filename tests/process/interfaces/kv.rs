@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, Node, TIME_BUDGET};
 use crate::resp::Reply;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,7 +1,7 @@
 //! Pub/Sub with subscribers and publishers on all nodes, a subscriber that does not read, and a
 //! node that is killed.
 
-use crate::cluster::{until, Cluster, Node};
+use crate::cluster::{Cluster, Node, until};
 use crate::resp::{RedisClient, Reply};
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -4,7 +4,7 @@
 
 use super::grpc::python;
 use crate::admin::keep_leaders_through_stalls;
-use crate::cluster::{rangekv, until, Cluster};
+use crate::cluster::{Cluster, rangekv, until};
 use crate::resp::Reply;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;

@@ -7,7 +7,7 @@ mod redis;
 mod http;
 
 use crate::admin::command;
-use crate::cluster::{until, Cluster};
+use crate::cluster::{Cluster, until};
 
 /// Runs `rangekv ctl` with `words` on a thread of its own, repeating it until it succeeds.
 fn operate(cluster: &Cluster, words: &[&str]) -> tokio::task::JoinHandle<()> {

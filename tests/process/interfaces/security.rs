@@ -1,10 +1,10 @@
 //! `--secure`, as real clients see it. The scripts in tests/security start their own nodes.
 
 use super::grpc::python;
-use crate::cluster::{rangekv, until, Cluster, TIME_BUDGET};
+use crate::cluster::{Cluster, TIME_BUDGET, rangekv, until};
 use crate::process::Process;
 use ::redis::cluster::ClusterClientBuilder;
-use ::redis::{cmd, Client, ClientTlsConfig, TlsCertificates, TypedCommands};
+use ::redis::{Client, ClientTlsConfig, TlsCertificates, TypedCommands, cmd};
 use std::path::Path;
 use std::process::Command;
 

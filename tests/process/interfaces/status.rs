@@ -2,9 +2,9 @@
 
 use crate::admin::ask;
 use crate::browser::Browser;
-use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
+use crate::cluster::{Cluster, Node, TIME_BUDGET, rangekv, until};
 use crate::resp::describe;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 

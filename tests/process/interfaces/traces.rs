@@ -2,9 +2,9 @@
 //! missing.
 
 use crate::admin::{ask, keep_leaders_through_stalls, leader_of};
-use crate::cluster::{rangekv, until, Cluster, Node};
+use crate::cluster::{Cluster, Node, rangekv, until};
 use crate::collector::{Collector, Received};
-use crate::resp::{describe, Reply};
+use crate::resp::{Reply, describe};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,6 +1,6 @@
 //! Redis's users hold on every node when the client hears so, and on a node that has missed their change.
 
-use crate::cluster::{rangekv, until, Cluster, Node};
+use crate::cluster::{Cluster, Node, rangekv, until};
 use crate::resp::{RedisClient, Reply};
 
 /// The reply as text. Of an error it is the first word.

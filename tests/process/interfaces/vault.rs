@@ -1,10 +1,10 @@
 //! HashiCorp Vault keeps its secrets, and the lock of its active node, in a DynamoDB table of the cluster.
 
 use super::status::request;
-use crate::cluster::{draw_ports, until, Cluster, Node};
+use crate::cluster::{Cluster, Node, draw_ports, until};
 use crate::process::Process;
 use rangekv_testing::skip;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;

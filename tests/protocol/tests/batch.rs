@@ -11,7 +11,7 @@
 //!
 //! Each `Step` and each `Prepare` arrives at most once. Every `WATCH` was sent before the model starts.
 
-use rangekv_protocol::{assert_broken, assert_safe, Model};
+use rangekv_protocol::{Model, assert_broken, assert_safe};
 
 /// A rule that is left out, to show that it is needed.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -5,7 +5,7 @@
 //! entry survives or not; ranges split and merge; the gateway dies at any time; others recover the transaction at any time.
 //! `Commit` and `Abort` arrive late and repeatedly. A message that is lost is one that is never delivered.
 
-use rangekv_protocol::{assert_broken, assert_safe, Model};
+use rangekv_protocol::{Model, assert_broken, assert_safe};
 
 /// A rule that is left out, to show that it is needed.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -476,7 +476,9 @@ fn all_participants_happen_or_none_in_larger_worlds() {
             without: Without::Nothing,
         };
         let states = assert_safe(&model, 10 * STATES_MAX);
-        println!("{participants} parts, {recoverers} recoverers, {leaders} elections, {reshapes} reshapes: {states} states");
+        println!(
+            "{participants} parts, {recoverers} recoverers, {leaders} elections, {reshapes} reshapes: {states} states"
+        );
     }
 }
 

@@ -4,7 +4,7 @@
 //! plain write. The leader may be deposed, and another one then writes b. So does the other half after a split, or the union after a merge.
 //! One read of both keys begins at any time. The model has no memory orderings, and no keys that expire.
 
-use rangekv_protocol::{assert_broken, assert_safe, Model};
+use rangekv_protocol::{Model, assert_broken, assert_safe};
 
 /// A rule that the protocol goes without, to show that it is needed.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -123,7 +123,7 @@ impl FollowerRead {
             }
             Question::Sent => Question::Looked { index, is_held },
             Question::Looked { .. } if state.is_deposed && self.0 != Without::LeaseChecked => {
-                return
+                return;
             }
             Question::Looked {
                 index: before,

@@ -9,7 +9,7 @@
 //! The model relies on `commit.rs`: an attempt is committed when all its participants are prepared, and may be refused
 //! until then. It leaves out the locks of the member's own keys, which could only prevent attempts.
 
-use rangekv_protocol::{assert_broken, assert_safe, Model};
+use rangekv_protocol::{Model, assert_broken, assert_safe};
 
 /// A rule that is left out, to show that it is needed.
 #[derive(Clone, Copy, PartialEq, Debug)]

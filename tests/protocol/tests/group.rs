@@ -6,7 +6,7 @@
 //!
 //! `commit.rs` covers elections and splits, and `group_waits.rs` covers waiting. All sets are bit sets.
 
-use rangekv_protocol::{assert_broken, assert_safe, Model};
+use rangekv_protocol::{Model, assert_broken, assert_safe};
 
 /// A rule that is left out, to show that it is needed.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -4,7 +4,7 @@
 //! of another range. Requests arrive in any order, except that the attempt reserves range after range. There are no timeouts and no
 //! partial `Commit`s: a group keeps its locks until both ranges have voted. Scans are left out.
 
-use rangekv_protocol::{assert_broken, assert_safe, Model};
+use rangekv_protocol::{Model, assert_broken, assert_safe};
 
 /// A rule that is left out, to show that it is needed.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -4,7 +4,7 @@
 //! The model has two keys in two ranges, and some operations that run at the same time. At every end of every run, some order of
 //! the operations must explain all replies, and must keep two operations in order if one ended before the other began.
 
-use rangekv_protocol::{assert_broken, assert_safe, Model};
+use rangekv_protocol::{Model, assert_broken, assert_safe};
 
 /// A rule that is left out, to show that it is needed.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -7,7 +7,7 @@
 //! A plain write takes effect when it becomes visible, and the transaction when both keys are locked. The model leaves out memory
 //! orderings, and the changes of the counter that stamp nothing.
 
-use rangekv_protocol::{assert_broken, assert_safe, Model};
+use rangekv_protocol::{Model, assert_broken, assert_safe};
 
 /// A rule that is left out, to show that it is needed.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -11,17 +11,17 @@
 use crate::nemesis::NemesisEvent;
 use bytes::Bytes;
 use prost::Message as _;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::RngExt;
 use rangekv_model_redis::layout::keys::Database;
+use rangekv_proto::internal::AdminCommand;
 use rangekv_proto::internal::admin_command::{
     Change, ChangeKind, ChangeReplicas, Kind, Merge, Split, TransferLeader,
 };
-use rangekv_proto::internal::AdminCommand;
 use rangekv_proto::{
-    LeaderHint, RangeDescriptor, RangeId, Replica, ReplicaRole, Request, RequestBody,
-    RequestStreamTag, StoreId, TraceMark, PLACEMENT_RANGE,
+    LeaderHint, PLACEMENT_RANGE, RangeDescriptor, RangeId, Replica, ReplicaRole, Request,
+    RequestBody, RequestStreamTag, StoreId, TraceMark,
 };
 
 /// A range and its leader, as the leader reports them.

@@ -3,10 +3,10 @@
 use crate::run::{Clients, RunParameters};
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
+use rangekv_model_redis::RedisModel;
 use rangekv_model_redis::command_codec::decode_command;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::RedisModel;
 pub(crate) use rangekv_node::bugs::is_planted;
 use rangekv_proto::{EvaluatorId, PeerCall, RequestBody};
 use rangekv_router::bugs::Bug as RouterBug;

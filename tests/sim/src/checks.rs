@@ -17,7 +17,7 @@ use crate::world::log::{EntryHash, LogCopy};
 use crate::world::schedule::Time;
 use bytes::Bytes;
 use raft::eraftpb::MessageType;
-use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, INITIAL_INDEX, PLACEMENT_RANGE};
+use rangekv_proto::{INITIAL_INDEX, PLACEMENT_RANGE, RangeDescriptor, RangeId, ReplicaId};
 use rangekv_store::event::ClockReading;
 use rangekv_store::meta::MergeRole;
 use rangekv_store::wire::{EnvelopePayload, RaftEnvelope};

@@ -11,16 +11,16 @@
 use crate::frontend::GatewayRequest;
 use crate::history::{Op, OpId, Reply};
 use crate::workloads::items::{ItemOp, Once};
-use crate::world::schedule::{Time, MS};
+use crate::world::schedule::{MS, Time};
 use bytes::Bytes;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::RngExt;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::{
-    EvaluatorId, Request, RequestBody, RequestError, RequestStreamTag, Response, Route, StoreId,
-    TraceMark, WriteId, INITIAL_TERM,
+    EvaluatorId, INITIAL_TERM, Request, RequestBody, RequestError, RequestStreamTag, Response,
+    Route, StoreId, TraceMark, WriteId,
 };
 use rangekv_router::ambiguous_result::{AmbiguousWrite, WriteIdAllocator, WriteResolution};
 use rangekv_router::cache::{RequestTarget, Routes};

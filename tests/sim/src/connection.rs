@@ -11,7 +11,7 @@
 //! - In one seed of three, even short values travel like large ones: ahead of their command, and in chunks.
 //! - When a connection ends, the outcome of its unanswered commands is unknown. The client then connects again.
 
-use crate::cluster::{trace, Cluster, Event};
+use crate::cluster::{Cluster, Event, trace};
 use crate::history::{Op, OpId, Outcome, Reply};
 use crate::workloads::cross_range::Asked;
 use crate::workloads::keyspace_scans::{KeyspaceScan, KeyspaceScans};
@@ -19,11 +19,11 @@ use crate::workloads::transactions::{Swap, Transaction};
 use crate::workloads::workload::KeyKind;
 use crate::workloads::{groups, queues};
 use crate::world::random::exponential;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use bytes::{Bytes, BytesMut};
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::RngExt;
 use rangekv_model_redis::blocking;
 use rangekv_model_redis::table::spec::{self, CommandFlags};
 use rangekv_router_redis::reply;

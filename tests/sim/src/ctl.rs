@@ -2,13 +2,13 @@
 //!
 //! Checked: each command is answered in time, and the run's other checks hold whatever the commands do to ranges.
 
-use crate::cluster::{trace, Cluster};
-use rand::seq::{IndexedRandom, IteratorRandom};
+use crate::cluster::{Cluster, trace};
 use rand::RngExt;
+use rand::seq::{IndexedRandom, IteratorRandom};
+use rangekv_node::Node;
 use rangekv_node::admin::commands::carry_out;
 use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::wire::CtlCommand;
-use rangekv_node::Node;
 use rangekv_proto::hex::hex;
 use std::sync::Arc;
 use std::time::Duration;

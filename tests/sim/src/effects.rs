@@ -2,11 +2,11 @@
 
 use self::RpcRequest::{Order, Question, Store};
 use crate::bugs::FaultyCollector;
-use crate::cluster::{trace, Caller, Cluster, Event};
+use crate::cluster::{Caller, Cluster, Event, trace};
 use crate::requests::is_final;
 use crate::world::random::exponential;
 use crate::world::runtime::{Effect, RpcSender, SimWorld};
-use crate::world::schedule::{Time, MS};
+use crate::world::schedule::{MS, Time};
 use bytes::Bytes;
 use prost::Message;
 use rand::RngExt;
@@ -16,8 +16,8 @@ use rangekv_node::admin::{self, commands};
 use rangekv_node::identity::{join, rejoin, witness};
 use rangekv_node::rpc::Rpc;
 use rangekv_node::world::World;
-use rangekv_proto::backup::{order, question, Answer};
-use rangekv_proto::internal::{txn_request, SequencerRequest, TxnReply, TxnRequest};
+use rangekv_proto::backup::{Answer, order, question};
+use rangekv_proto::internal::{SequencerRequest, TxnReply, TxnRequest, txn_request};
 use rangekv_proto::{
     PeerCall, ReplySink, RequestBody, RequestError, Response, StoreId, TxnAttemptId,
 };

@@ -9,7 +9,7 @@ use crate::checker;
 use crate::cluster::{Cluster, Event};
 use crate::history::Outcome;
 use crate::nemesis::NemesisEvent;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use rangekv_model::eval::View;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
 use rangekv_store::engine::StateEngine;

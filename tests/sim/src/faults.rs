@@ -4,7 +4,7 @@
 //! All values are drawn even if their class is off, so switching a class off changes nothing else.
 
 use crate::world::random::{log_uniform, stream};
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use rand::RngExt;
 use std::fmt;
 use std::str::FromStr;

@@ -2,17 +2,17 @@
 //!
 //! A session is driven as in `router/redis/src/server/`: inputs, one pump, then its replies are taken.
 
-use crate::cluster::{trace, Caller, Cluster, Event};
+use crate::cluster::{Caller, Cluster, Event, trace};
 use crate::node::Tuning;
 use crate::requests::is_final;
 use crate::world::runtime::{Effect, SimWorld};
-use crate::world::schedule::{Time, MS};
+use crate::world::schedule::{MS, Time};
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use rand::seq::IteratorRandom;
 use rand::RngExt;
+use rand::seq::IteratorRandom;
 use rangekv_model::database::DatabaseSet;
 use rangekv_node::sentinel;
 use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};
@@ -24,15 +24,15 @@ use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::StoreSender;
+use rangekv_router::txn::TxnFailure;
 use rangekv_router::txn::run::TxnResult;
 use rangekv_router::txn::work::TxnWork;
-use rangekv_router::txn::TxnFailure;
 use rangekv_router_redis::session::{
     Config, ConnectionControl, NodeServices, RedisFrontend, Session,
 };
 use rangekv_store::event::ClockReading;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How often a process learns which links are up, and wakes its sessions.
@@ -418,7 +418,7 @@ pub(crate) fn response(ended: TxnResult) -> Response {
             return Err(RequestError::OutcomeUnknown(why));
         }
         Err(TxnFailure::Router(RouterError::Invalid(why))) => {
-            return Err(RequestError::Invalid(why))
+            return Err(RequestError::Invalid(why));
         }
         Err(TxnFailure::Router(error)) => error.to_string(),
     };

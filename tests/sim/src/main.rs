@@ -14,13 +14,13 @@
 use clap::Parser;
 use rangekv_sim::bugs::plant;
 use rangekv_sim::faults::Class;
-use rangekv_sim::measures::failover::{failover, Case};
-use rangekv_sim::measures::reshape::{reshape, Change};
-use rangekv_sim::run::{reduce, run, Clients, Report, RunParameters};
+use rangekv_sim::measures::failover::{Case, failover};
+use rangekv_sim::measures::reshape::{Change, reshape};
+use rangekv_sim::run::{Clients, Report, RunParameters, reduce, run};
 use rangekv_sim::world::schedule::MS;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 #[derive(Parser)]
@@ -139,7 +139,11 @@ fn describe(run: &RunParameters, report: &Report) -> String {
         run.seed,
         run.faults().stores,
         run.faults().duration as f64 / 1e9,
-        if classes.is_empty() { "no faults".to_string() } else { classes.join(", ") },
+        if classes.is_empty() {
+            "no faults".to_string()
+        } else {
+            classes.join(", ")
+        },
         report.failure.as_deref().unwrap_or("clean"),
         run.command(),
         report.counts,
@@ -295,12 +299,12 @@ fn many(args: &Args) -> ExitCode {
                     let mut totals = totals.lock().expect("no thread panics with it");
                     totals.0 += 1;
                     totals.1 += report.counts.events;
-                    totals.2 .0 += report.operations.0;
-                    totals.2 .1 += report.operations.1;
-                    totals.2 .2 += report.operations.2;
+                    totals.2.0 += report.operations.0;
+                    totals.2.1 += report.operations.1;
+                    totals.2.2 += report.operations.2;
                     totals.3 += report.elections.0;
-                    totals.4 .0 += report.counts.quiesced;
-                    totals.4 .1 += report.counts.woken;
+                    totals.4.0 += report.counts.quiesced;
+                    totals.4.1 += report.counts.woken;
                     let mut found = found.lock().expect("no thread panics with it");
                     found.0 += report.counts.found_done;
                     found.1 += report.counts.found_absent;

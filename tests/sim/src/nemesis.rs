@@ -1,12 +1,12 @@
 //! Causes the faults. Each kind is a Poisson process with its own rate, until all faults end.
 
-use crate::cluster::{trace, Caller, Cluster, Event};
+use crate::cluster::{Caller, Cluster, Event, trace};
 use crate::faults::{Class, Wrong};
 use crate::world::random::exponential;
-use crate::world::schedule::{Time, MS, SEC};
-use rand::seq::{IndexedRandom, SliceRandom};
+use crate::world::schedule::{MS, SEC, Time};
 use rand::RngExt;
-use rand::{rngs::SmallRng, SeedableRng};
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{SeedableRng, rngs::SmallRng};
 use rangekv_node::identity::FirstStartMode;
 use rangekv_proto::Response;
 use rangekv_store::event::Event as StoreEvent;
@@ -667,8 +667,7 @@ impl Cluster {
         let token = self.token();
         trace!(
             self,
-            "admin asks s{store} ({token}) for {what:?} of range {}",
-            request.range
+            "admin asks s{store} ({token}) for {what:?} of range {}", request.range
         );
         self.admin_open.insert(token, what);
         self.send_request(store, Caller::Admin, token, request);

@@ -1,10 +1,10 @@
 //! Sends requests and responses, and runs the clients that talk to stores directly.
 
 use crate::client::{Ended, Step};
-use crate::cluster::{trace, Caller, Cluster, Event};
+use crate::cluster::{Caller, Cluster, Event, trace};
 use crate::history::{Op, Outcome, Reply};
-use crate::world::random::{exponential, Fnv};
-use crate::world::schedule::{Time, MS};
+use crate::world::random::{Fnv, exponential};
+use crate::world::schedule::{MS, Time};
 use rand::RngExt;
 use rangekv_proto::{Request, RequestError, Response, Route, StoreId};
 

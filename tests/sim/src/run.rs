@@ -4,10 +4,10 @@ use crate::cluster::{Cluster, Counts};
 use crate::faults::{Class, Faults};
 use crate::measures::{copies, harmed_disks, removals};
 use crate::workloads::workload::Workload;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use std::any::Any;
 use std::cell::RefCell;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
 /// What the clients of a run do. `rangekv-sim --help` describes each.

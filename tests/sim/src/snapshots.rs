@@ -2,9 +2,9 @@
 //! snapshot is delivered completely, or not at all. One whose connection breaks goes on later, while both processes live and its leader wants it.
 //! This models `runtime/src/snapshots/resume.rs`, and shares no code with it.
 
-use crate::cluster::{trace, Cluster, Event};
+use crate::cluster::{Cluster, Event, trace};
 use crate::faults::Class;
-use crate::world::schedule::{Time, MS};
+use crate::world::schedule::{MS, Time};
 use bytes::Bytes;
 use rand::RngExt;
 use rangekv_store::event::{Event as StoreEvent, SnapshotToSend};
@@ -46,8 +46,7 @@ impl Cluster {
         let id = self.transfers.next_id;
         trace!(
             self,
-            "n{from} streams a snapshot of range {} to n{to}",
-            snapshot.range.id
+            "n{from} streams a snapshot of range {} to n{to}", snapshot.range.id
         );
         let transfer = Transfer {
             from,

@@ -11,15 +11,15 @@
 //! - A process ends itself only for a full disk, or because it was wiped or is a copy.
 
 use crate::admin::Led;
-use crate::cluster::{trace, Cluster, Event};
+use crate::cluster::{Cluster, Event, trace};
 use crate::faults::Class;
 use crate::nemesis::NemesisEvent;
-use crate::node::{guarded, Node, Ran};
+use crate::node::{Node, Ran, guarded};
 use crate::world::random::stream_of;
 use crate::world::runtime::{Effect, Runtime, SimWorld};
-use crate::world::schedule::{Time, MS, SEC};
-use rand::rngs::SmallRng;
+use crate::world::schedule::{MS, SEC, Time};
 use rand::RngExt;
+use rand::rngs::SmallRng;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::{Membership, StoreAddresses};
 use rangekv_node::identity::{self, DataDir, DataDirError, FirstStartMode, InitialMember};
@@ -28,9 +28,9 @@ use rangekv_pd::config::ReplicationMode;
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::internal::Initialise;
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
+use rangekv_store::log::RecoveredLog;
 use rangekv_store::log::disk::SimDisk;
 use rangekv_store::log::segmented::SegmentedLog;
-use rangekv_store::log::RecoveredLog;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -261,7 +261,7 @@ impl Cluster {
         let floor = self.metadata_floor();
         match guarded(|| self.nodes[node].start(now, has_placement)) {
             Ran::Done(Err(why)) if why.contains("OPENED is full") => {
-                return self.exited(node, &why)
+                return self.exited(node, &why);
             }
             Ran::Done(started) => started?,
             Ran::Died(why) => return self.died(node, &why),

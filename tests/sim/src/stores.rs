@@ -1,12 +1,12 @@
 //! Runs the stores: their rounds, syncs and frames, and their starts and ends.
 
 use crate::checks::check_departure;
-use crate::cluster::{trace, Caller, Cluster, Event};
+use crate::cluster::{Caller, Cluster, Event, trace};
 use crate::nemesis::NemesisEvent;
 use crate::node::{Process, Ran};
 use crate::world::net::SendOutcome;
 use crate::world::random::exponential;
-use crate::world::schedule::{Time, MS};
+use crate::world::schedule::{MS, Time};
 use bytes::Bytes;
 use rand::RngExt;
 use rangekv_proto::{RequestError, Route, StoreId};

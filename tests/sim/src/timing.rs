@@ -3,13 +3,13 @@
 //! Every run has the product's ticks, promises and retries, and begins with its default election timeout. A store hears that a
 //! link has ended whenever the process at the other end dies.
 
-use crate::cluster::{trace, Cluster, Event};
+use crate::cluster::{Cluster, Event, trace};
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
 use crate::world::random::{exponential, log_uniform, stream};
-use crate::world::schedule::{Time, MS, SEC};
-use rand::rngs::SmallRng;
+use crate::world::schedule::{MS, SEC, Time};
 use rand::RngExt;
+use rand::rngs::SmallRng;
 use rangekv_store::event::Event as StoreEvent;
 
 /// The bounds of `election-timeout`, ms.

@@ -4,12 +4,12 @@
 //! Two machines may then have the same store. So a process finds another store by its own address book, and the receiver checks the
 //! greeting of the link.
 
-use crate::cluster::{trace, Cluster};
+use crate::cluster::{Cluster, trace};
 use crate::startup::address;
 use crate::world::runtime::Effect;
 use crate::world::schedule::MS;
 use rand::RngExt;
-use rangekv_node::identity::{witness, SeedAddresses};
+use rangekv_node::identity::{SeedAddresses, witness};
 use rangekv_node::rpc::Peer;
 use rangekv_proto::StoreId;
 

@@ -2,8 +2,8 @@
 
 use crate::scaling::key;
 use bytes::Bytes;
-use rand::distr::{weighted::WeightedIndex, Distribution};
-use rand::{rngs::SmallRng, RngExt, SeedableRng};
+use rand::distr::{Distribution, weighted::WeightedIndex};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use rangekv_model::slots::slot;
 use rangekv_sim::measures::scripted::{Scripted, Setup};
 use std::collections::BTreeMap;

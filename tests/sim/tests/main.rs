@@ -12,23 +12,23 @@ mod scaling;
 
 use rangekv_sim::cluster::Cluster;
 use rangekv_sim::faults::{Class, Faults};
-use rangekv_sim::measures::colocate::{settle, Steady};
+use rangekv_sim::measures::colocate::{Steady, settle};
 use rangekv_sim::measures::consistency::change_records;
 use rangekv_sim::measures::dead_link::kill_link;
-use rangekv_sim::measures::failover::{failover, Case};
+use rangekv_sim::measures::failover::{Case, failover};
 use rangekv_sim::measures::full_disk::fill_disks;
 use rangekv_sim::measures::health_history::record_a_night;
 use rangekv_sim::measures::hung_disk::hang_disk;
-use rangekv_sim::measures::limp::{all_limp, limp, Limp};
+use rangekv_sim::measures::limp::{Limp, all_limp, limp};
 use rangekv_sim::measures::maintenance::{replace_store, stop_together};
 use rangekv_sim::measures::narrow::drain_slowly;
-use rangekv_sim::measures::outage::{hold, lose_one_of_three, reshape_in_health, Outage};
+use rangekv_sim::measures::outage::{Outage, hold, lose_one_of_three, reshape_in_health};
 use rangekv_sim::measures::zones::lose_zones;
-use rangekv_sim::run::{run, Clients, Report, RunParameters};
+use rangekv_sim::run::{Clients, Report, RunParameters, run};
 use rangekv_sim::timing::restart_under_a_long_lease;
 use rangekv_sim::world::schedule::{MS, SEC};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Runs `seeds` on all cores. Returns the reports, sorted by seed.
 fn run_all(seeds: std::ops::Range<u64>, one: impl Fn(u64) -> Report + Sync) -> Vec<(u64, Report)> {
@@ -37,13 +37,15 @@ fn run_all(seeds: std::ops::Range<u64>, one: impl Fn(u64) -> Report + Sync) -> V
     let threads = std::thread::available_parallelism().map_or(1, |n| n.get());
     std::thread::scope(|scope| {
         for _ in 0..threads {
-            scope.spawn(|| loop {
-                let seed = next.fetch_add(1, Ordering::Relaxed);
-                if seed >= seeds.end {
-                    return;
+            scope.spawn(|| {
+                loop {
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    if seed >= seeds.end {
+                        return;
+                    }
+                    let report = one(seed);
+                    reports.lock().unwrap().push((seed, report));
                 }
-                let report = one(seed);
-                reports.lock().unwrap().push((seed, report));
             });
         }
     });

@@ -1,6 +1,6 @@
 //! How long the marks of batches stay when their gateways forward no more transactions.
 
-use super::scaling::{key, with_connections, COUNT};
+use super::scaling::{COUNT, key, with_connections};
 use rangekv_model::slots::slot;
 use rangekv_sim::measures::scripted::Scripted;
 

@@ -1,8 +1,8 @@
 //! Races that random seeds rarely hit. Each test must fail with the planted bug that `finds` names for it.
 
-use super::scaling::{key, with_connections, COUNT};
+use super::scaling::{COUNT, key, with_connections};
 use rangekv_model::slots::slot;
-use rangekv_sim::measures::scripted::{Scripted, Setup, RANGES};
+use rangekv_sim::measures::scripted::{RANGES, Scripted, Setup};
 
 /// The test that finds this planted bug.
 #[cfg(feature = "planted-bugs")]

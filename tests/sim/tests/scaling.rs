@@ -1,7 +1,7 @@
 //! What commands over many ranges cost, and whom they hold up.
 
 use rangekv_model::slots::slot;
-use rangekv_sim::measures::scripted::{Scripted, Setup, RANGES};
+use rangekv_sim::measures::scripted::{RANGES, Scripted, Setup};
 
 /// Scripts have no spaces, since those separate arguments.
 pub const COUNT: &str = "redis.call('incr',KEYS[1]);redis.call('incr',KEYS[2])";

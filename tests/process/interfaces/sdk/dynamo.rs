@@ -1,9 +1,10 @@
 //! `aws-sdk-dynamodb`: each request goes through another node, while the table's range is split.
 
-use super::http::{plain, AtMost};
+use super::http::{AtMost, plain};
 use super::{block_on, operate};
 use crate::cluster::{Cluster, Node, TIME_BUDGET};
 use crate::interfaces::status::metric;
+use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::client::Waiters;
 use aws_sdk_dynamodb::config::retry::RetryConfig;
 use aws_sdk_dynamodb::config::timeout::TimeoutConfig;
@@ -17,7 +18,6 @@ use aws_sdk_dynamodb::types::{
     ScalarAttributeType, TableStatus, Tag, TimeToLiveSpecification, TimeToLiveStatus,
     TransactGetItem, TransactWriteItem, WriteRequest,
 };
-use aws_sdk_dynamodb::Client;
 use rangekv_model_dynamo::keys;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};

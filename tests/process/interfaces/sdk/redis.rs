@@ -2,13 +2,13 @@
 
 use super::{block_on, operate};
 use crate::admin::leader_of;
-use crate::cluster::{until, Cluster, Node, TIME_BUDGET};
+use crate::cluster::{Cluster, Node, TIME_BUDGET, until};
 use ::redis::aio::ConnectionLike as AsyncConnectionLike;
-use ::redis::cluster::{cluster_pipe, ClusterClient, ClusterConnection};
+use ::redis::cluster::{ClusterClient, ClusterConnection, cluster_pipe};
 use ::redis::{
-    cmd, pipe, AsyncCommands, AsyncConnectionConfig, AsyncIter, Client, Commands, Connection,
-    ErrorKind, InfoDict, IntoConnectionInfo, ProtocolVersion, PushInfo, PushKind, RedisError,
-    RedisResult, ServerErrorKind, Value,
+    AsyncCommands, AsyncConnectionConfig, AsyncIter, Client, Commands, Connection, ErrorKind,
+    InfoDict, IntoConnectionInfo, ProtocolVersion, PushInfo, PushKind, RedisError, RedisResult,
+    ServerErrorKind, Value, cmd, pipe,
 };
 use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,9 +83,10 @@ fn values(con: &mut Connection) -> RedisResult<()> {
     assert_eq!(con.get_del::<_, String>("brief")?, "xyz");
     assert_eq!(con.del::<_, usize>(&["{m}a", "{m}b", "none"])?, 2);
     let info: InfoDict = cmd("INFO").query(con)?;
-    assert!(info
-        .get::<String>("redis_version")
-        .is_some_and(|v| v.starts_with("8.2")));
+    assert!(
+        info.get::<String>("redis_version")
+            .is_some_and(|v| v.starts_with("8.2"))
+    );
     let me: String = cmd("CLIENT").arg("INFO").query(con)?;
     assert!(me.contains(" lib-name=redis-rs "), "{me}");
     Ok(())

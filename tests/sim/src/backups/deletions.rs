@@ -3,10 +3,10 @@
 use super::mischief::JUMP_MS;
 use super::outside::EPOCH_MS;
 use crate::cluster::Cluster;
-use crate::world::schedule::{Time, MS};
+use crate::world::schedule::{MS, Time};
+use rangekv_backup::Error;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::deletions::is_burst;
-use rangekv_backup::Error;
 use std::collections::BTreeMap;
 
 impl Cluster {

@@ -1,26 +1,26 @@
 //! Replays each restore point that was ever stored. What it shows goes into the history, as reads that lasted from the first barrier
 //! of its consistent point to the first release. So the checkers of all workloads judge it.
 
-use super::mischief::{self, Mischief, JUMP_MS};
-use super::outside::{Frozen, Shared, EPOCH_MS};
 use super::ConsistentPoint;
+use super::mischief::{self, JUMP_MS, Mischief};
+use super::outside::{EPOCH_MS, Frozen, Shared};
 use crate::cluster::Cluster;
 use crate::history::{Op, Outcome, Reply};
 use crate::workloads::workload::KeyKind;
 use bytes::Bytes;
-use futures::executor::block_on;
 use futures::FutureExt;
-use rangekv_backup::archive::contents::verifications_of;
+use futures::executor::block_on;
 use rangekv_backup::archive::Archive;
+use rangekv_backup::archive::contents::verifications_of;
 use rangekv_backup::replay::{ArchiveReplay, KeyMapping};
-use rangekv_backup::{verify, Error};
+use rangekv_backup::{Error, verify};
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
 use rangekv_model_dynamo::DynamoModel;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
-use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::RedisModel;
-use rangekv_proto::backup::Catalog;
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::ClusterVersion;
+use rangekv_proto::backup::Catalog;
 use rangekv_router_dynamo::table;
 use rangekv_store::engine::mem::MemEngine;
 use std::collections::BTreeMap;

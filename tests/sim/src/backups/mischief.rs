@@ -4,13 +4,13 @@
 use super::outside::{Outside, Shared};
 use crate::world::schedule::SEC;
 use bytes::Bytes;
+use rangekv_backup::Error;
 use rangekv_backup::archive::writer::ArchiveWriter;
 use rangekv_backup::archive::{Archive, EncryptionKeys};
 use rangekv_backup::environment::BackupEnvironment;
-use rangekv_backup::Error;
-use rangekv_model_redis::layout::keys::{record_key, Database};
-use rangekv_proto::backup::checkpoint::Seen;
+use rangekv_model_redis::layout::keys::{Database, record_key};
 use rangekv_proto::RangeDescriptor;
+use rangekv_proto::backup::checkpoint::Seen;
 use std::rc::Rc;
 
 /// The clocks jump by 30 days.

@@ -1,16 +1,16 @@
 //! What a log shipper has around it in the simulation: a clock, the stores, and a target that fails and loses answers.
 
-use super::mischief::Mischief;
 use super::Answer;
+use super::mischief::Mischief;
 use crate::world::random::stream;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use bytes::Bytes;
-use futures::channel::oneshot::{channel, Sender};
-use futures::future::{ready, LocalBoxFuture};
-use rand::rngs::SmallRng;
+use futures::channel::oneshot::{Sender, channel};
+use futures::future::{LocalBoxFuture, ready};
 use rand::RngExt;
+use rand::rngs::SmallRng;
 use rangekv_backup::environment::{self, ArchiveStorage, BackupEnvironment, SourceCluster};
-use rangekv_proto::backup::{answer, question, Description};
+use rangekv_proto::backup::{Description, answer, question};
 use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::{ClusterVersion, StoreId};
 use std::cell::RefCell;

@@ -9,12 +9,12 @@ use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
 use prost::Message;
+use rangekv_backup::Error;
 use rangekv_backup::archive::{Archive, EncryptionKeys};
 use rangekv_backup::environment::{ArchiveStorage, CallFuture, DestinationCluster, SourceCluster};
 use rangekv_backup::log_shipper::Settings;
 use rangekv_backup::replay::{ArchiveReplay, KeyMapping, ReplayedChanges};
-use rangekv_backup::restore::{everything, table, BulkLoader, RestoreTarget};
-use rangekv_backup::Error;
+use rangekv_backup::restore::{BulkLoader, RestoreTarget, everything, table};
 use rangekv_model_dynamo::item_codec::encode_item;
 use rangekv_model_dynamo::keys;
 use rangekv_node::backups::continuous::ContinuousBackupTask;
@@ -22,14 +22,14 @@ use rangekv_node::backups::storage::{ExternalStorage, TableTransferResult};
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::jobs::external::ProgressCell;
 use rangekv_node::world::World;
+use rangekv_proto::StoreId;
 use rangekv_proto::backup::{
-    answer, order, question, Answer, Describe, Description, Outcome, Standby, TableTransfer,
+    Answer, Describe, Description, Outcome, Standby, TableTransfer, answer, order, question,
 };
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::StoreId;
 use rangekv_router_dynamo::json;
 use rangekv_router_dynamo::transfers::ImportInput;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;

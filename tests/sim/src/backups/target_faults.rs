@@ -9,8 +9,8 @@ use crate::cluster::Cluster;
 use crate::startup::address;
 use crate::world::schedule::{MS, SEC};
 use rangekv_node::health::FailingCheck;
-use rangekv_proto::backup::ContinuousBackup;
 use rangekv_proto::StoreId;
+use rangekv_proto::backup::ContinuousBackup;
 
 /// The status is read so often at most, twice a second.
 const POLLS_MAX: usize = 80;

@@ -360,7 +360,7 @@ impl Model for ExpiryModel {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{check_key, Verdict, BUDGET};
+    use super::super::{BUDGET, Verdict, check_key};
     use super::*;
     use crate::world::schedule::MS;
 

@@ -5,9 +5,9 @@
 //!   [`outage`](crate::measures::outage) holds each kind of fault, and asks for its name.
 //! - When the cluster has healed, no check fails, except for what the run has left behind, such as a lost store.
 
-use crate::cluster::{trace, Cluster};
+use crate::cluster::{Cluster, trace};
 use crate::node::Process;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use parking_lot::Mutex;
 use rangekv_node::admin;
 use rangekv_node::health::monitor::{self, ProcessMetrics};

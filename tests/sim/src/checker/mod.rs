@@ -22,7 +22,7 @@ use crate::history::{History, Outcome, Record};
 use crate::world::clock::WallBounds;
 use bytes::Bytes;
 use expiry::ExpiryModel;
-use jit::{linearize, Interval};
+use jit::{Interval, linearize};
 use model::StringModel;
 use std::collections::BTreeMap;
 

@@ -42,11 +42,7 @@ fn times(a: u64, b: u64) -> u64 {
 
 fn plus(a: u64, b: u64) -> u64 {
     let sum = a + b;
-    if sum >= PRIME {
-        sum - PRIME
-    } else {
-        sum
-    }
+    if sum >= PRIME { sum - PRIME } else { sum }
 }
 
 impl Digest {

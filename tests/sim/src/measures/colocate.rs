@@ -7,11 +7,11 @@ use super::reshape::Change;
 use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
-use crate::world::schedule::{Time, MS, SEC};
-use rangekv_model_redis::layout::keys::{record_key, Database};
+use crate::world::schedule::{MS, SEC, Time};
+use rangekv_model_redis::layout::keys::{Database, record_key};
 use rangekv_pd::operator::SchedulerKind;
 use rangekv_proto::internal::placement_command::{Kind, SetConfig};
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 use std::collections::BTreeSet;
 
 /// The placement is at rest after this time.

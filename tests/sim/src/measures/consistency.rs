@@ -3,12 +3,12 @@
 //! In each run somebody asks for checks, and orders sound replicas to be replaced. No check may find anything, and all other checks of the
 //! run hold whatever the replacements do.
 
-use crate::cluster::{trace, Cluster, Event};
+use crate::cluster::{Cluster, Event, trace};
 use crate::nemesis::NemesisEvent;
-use crate::world::schedule::{Time, SEC};
+use crate::world::schedule::{SEC, Time};
 use bytes::Bytes;
-use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::RngExt;
+use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rangekv_node::admin::raft_state::ask;
 use rangekv_node::consistency::check;
 use rangekv_node::consistency::record::{
@@ -16,7 +16,7 @@ use rangekv_node::consistency::record::{
 };
 use rangekv_proto::internal::admin_command::{Kind, Rebuild};
 use rangekv_proto::internal::placement_command::{self, SetConfig};
-use rangekv_proto::{RangeDescriptor, RangeId, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeDescriptor, RangeId, StoreId};
 use rangekv_store::engine::WriteBatch;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};

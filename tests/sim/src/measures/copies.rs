@@ -8,16 +8,16 @@
 //! refused, or the original has written something later and the other stores have had time to keep that.
 
 use super::harmed_disks;
-use crate::cluster::{trace, Cluster};
+use crate::cluster::{Cluster, trace};
 use crate::faults::{Class, Faults};
 use crate::node::Node;
 use crate::world::log::SharedLogCopy;
 use crate::world::random::stream;
 use crate::world::runtime::SimFiles;
-use crate::world::schedule::{Time, SEC};
+use crate::world::schedule::{SEC, Time};
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::RngExt;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::log::disk::SimDisk;
 use std::mem::swap;

@@ -6,10 +6,10 @@
 use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::world::random::stream;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use rand::RngExt;
-use rangekv_proto::RangeId;
 use rangekv_proto::PLACEMENT_RANGE;
+use rangekv_proto::RangeId;
 
 /// How often the ranges are checked.
 const STEP: Time = MS;

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
 use crate::placement::masters;
 use crate::workloads::workload::Workload;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use rangekv_pd::view::FreeSpaceLevel;
 
 const MIB: u64 = 1 << 20;

@@ -11,19 +11,19 @@
 //! No store can notice two faults by itself, so they are left out: a log that is set back together with its sync mark, and damage to records
 //! whose mark a power cut has lost.
 
-use crate::cluster::{trace, Cluster};
+use crate::cluster::{Cluster, trace};
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
 use crate::world::log::LogCopy;
 use crate::world::random::stream;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::RngExt;
-use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::StateEngine;
+use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::log::disk::{LogDisk, SimDisk};
-use rangekv_store::log::{segmented, RecoveredLog};
+use rangekv_store::log::{RecoveredLog, segmented};
 use rangekv_store::meta;
 use rangekv_store::worker::check_start;
 use std::io;

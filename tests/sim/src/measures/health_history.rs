@@ -3,7 +3,7 @@
 //! Nobody asks for the status meanwhile. Other runs leave the recorder out, because it decides nothing.
 
 use crate::cluster::Cluster;
-use crate::world::schedule::{Time, SEC};
+use crate::world::schedule::{SEC, Time};
 use parking_lot::Mutex;
 use rangekv_node::health::history::HealthEvent;
 use rangekv_node::health::recorder;

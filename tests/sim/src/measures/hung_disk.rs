@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
 use crate::placement::masters;
 use crate::workloads::workload::Workload;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 
 const WAIT_MAX: Time = 3 * SEC;
 const HANGS_FOR: Time = 8 * SEC;

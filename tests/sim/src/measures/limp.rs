@@ -10,9 +10,9 @@ use crate::faults::{Class, Faults};
 use crate::node::Node;
 use crate::workloads::workload::Workload;
 use crate::world::random::stream;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use rand::RngExt;
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, StoreId};
 use std::collections::BTreeMap;
 
 /// Why a store limps.

@@ -3,11 +3,11 @@
 use crate::cluster::Cluster;
 use crate::ctl::answer;
 use crate::startup::member;
-use crate::world::schedule::{Time, SEC};
+use crate::world::schedule::{SEC, Time};
 use parking_lot::Mutex;
 use rangekv_node::admin::wire::CtlCommand;
 use rangekv_proto::internal::placement_command::{Kind, SetConfig};
-use rangekv_proto::{RangeDescriptor, ReplicaId, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeDescriptor, ReplicaId, StoreId};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;

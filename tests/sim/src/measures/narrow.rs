@@ -6,7 +6,7 @@
 use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 
 /// A store sends one chunk of a snapshot in this time, of all its snapshots together.
 const CHUNK: Time = 2 * SEC;

@@ -5,7 +5,7 @@
 use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use rangekv_node::health::Severity;
 
 /// A fault that stops clients.

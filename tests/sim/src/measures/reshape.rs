@@ -10,10 +10,10 @@ use crate::faults::Faults;
 use crate::nemesis::NemesisEvent;
 use crate::workloads::workload::Workload;
 use crate::world::random::stream;
-use crate::world::schedule::{Time, MS, SEC};
-use rand::seq::IndexedRandom;
+use crate::world::schedule::{MS, SEC, Time};
 use rand::RngExt;
-use rangekv_proto::{RangeDescriptor, Request, StoreId, PLACEMENT_RANGE};
+use rand::seq::IndexedRandom;
+use rangekv_proto::{PLACEMENT_RANGE, RangeDescriptor, Request, StoreId};
 use std::fmt;
 use std::str::FromStr;
 

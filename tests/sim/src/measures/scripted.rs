@@ -8,7 +8,7 @@ use crate::nemesis::NemesisEvent;
 use crate::workloads::transactions::words;
 use crate::workloads::workload::Workload;
 use crate::world::random::stream;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_node::admin::CALL_TIME_MAX;
@@ -228,11 +228,12 @@ impl Scripted {
         DatabaseSettings::set(&mut set.records, db, setting, value).unwrap();
         set.revision += 1;
         node.world.clone().spawn(async move {
-            assert!(node
-                .metadata
-                .write(&node, set.revision - 1, set, CALL_TIME_MAX)
-                .await
-                .unwrap());
+            assert!(
+                node.metadata
+                    .write(&node, set.revision - 1, set, CALL_TIME_MAX)
+                    .await
+                    .unwrap()
+            );
         });
         self.pass(3 * SEC);
     }

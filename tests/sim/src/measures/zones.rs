@@ -7,10 +7,10 @@ use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
 use crate::history::{Outcome, Record};
 use crate::workloads::workload::Workload;
-use crate::world::schedule::{Time, MS, SEC};
+use crate::world::schedule::{MS, SEC, Time};
 use bytes::Bytes;
 use rangekv_proto::internal::placement_command::{Kind, SetConfig};
-use rangekv_proto::{RangeDescriptor, StoreId, PLACEMENT_RANGE};
+use rangekv_proto::{PLACEMENT_RANGE, RangeDescriptor, StoreId};
 use std::collections::BTreeSet;
 
 /// The placement is at rest after this time.

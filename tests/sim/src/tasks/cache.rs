@@ -5,13 +5,13 @@
 //! - At the end all keys are deleted, or `maxmemory` falls to one byte. Soon no record is left, of any key.
 
 use super::clients::Notes;
-use super::gateway::{words, AtomicCommands, Call, TaskGateway};
+use super::gateway::{AtomicCommands, Call, TaskGateway, words};
 use crate::frontend::GatewayRequest;
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::join;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_node::admin::ClusterAdmin;
 use rangekv_proto::{RequestError, Response};

@@ -22,7 +22,7 @@ use rangekv_router::client::each_range;
 use rangekv_router_dynamo::backend::Backend;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::{streams, table, table_maintenance};
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
 

@@ -3,10 +3,10 @@
 //! The checks: each change of an item begins with what the one before it has left, and the last one leaves what the
 //! table has. Each write that was acknowledged is there once.
 
-use super::clients::{change, insist, integer, key_of, Notes, TABLE};
+use super::clients::{Notes, TABLE, change, insist, integer, key_of};
 use super::gateway::TaskGateway;
 use crate::world::schedule::{MS, SEC};
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -69,8 +69,7 @@ impl Consumer {
 
     /// Asks each shard that may be read. Returns whether there were records, or a shard has ended.
     async fn poll(&mut self, gateway: &TaskGateway, notes: &Notes) -> bool {
-        let stream = &insist(gateway, "DescribeStream", &json!({ "StreamArn": self.arn })).await
-            ["StreamDescription"];
+        let stream = &insist(gateway, "DescribeStream", &json!({ "StreamArn": self.arn })).await["StreamDescription"];
         if stream["StreamStatus"] == "ENABLED" {
             self.first = self.first.min(notes.writes.borrow().len());
         }

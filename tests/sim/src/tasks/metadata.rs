@@ -12,9 +12,9 @@ use crate::run::Clients;
 use crate::world::schedule::SEC;
 use bytes::Buf;
 use rangekv_backup::closed_scopes::MetadataEntries;
-use rangekv_node::{admin, Node};
-use rangekv_proto::internal::placement_command::Kind;
+use rangekv_node::{Node, admin};
 use rangekv_proto::PeerCall;
+use rangekv_proto::internal::placement_command::Kind;
 
 const COUNTER: &str = "counter";
 
@@ -98,7 +98,9 @@ impl Cluster {
     pub(crate) fn check_metadata(&mut self, node: usize) -> Result<(), String> {
         let process = self.nodes[node].process();
         match (served(&process.node), process.metadata_floor) {
-            (Some(count), floor) if count < floor => Err(format!("n{node} serves with change {count} of the metadata, and has started after change {floor}")),
+            (Some(count), floor) if count < floor => Err(format!(
+                "n{node} serves with change {count} of the metadata, and has started after change {floor}"
+            )),
             _ => Ok(()),
         }
     }

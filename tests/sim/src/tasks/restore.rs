@@ -14,8 +14,9 @@ use super::gateway::{Call, TaskGateway};
 use crate::backups::storage::SOURCE;
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
-use futures::future::{select, Either, LocalBoxFuture};
-use futures::{join, FutureExt};
+use futures::future::{Either, LocalBoxFuture, select};
+use futures::{FutureExt, join};
+use rangekv_backup::Error;
 use rangekv_backup::archive::writer::ArchiveWriter;
 use rangekv_backup::archive::{Archive, EncryptionKeys};
 use rangekv_backup::closed_scopes::{self, CLUSTER};
@@ -23,16 +24,15 @@ use rangekv_backup::environment::{
     self, ArchiveStorage, BackupEnvironment, DestinationCluster, SourceCluster,
 };
 use rangekv_backup::restore::{
-    everything, restore, standby, BulkLoader, RestoreObserver, RestoreScope, RestoreTarget,
+    BulkLoader, RestoreObserver, RestoreScope, RestoreTarget, everything, restore, standby,
 };
-use rangekv_backup::Error;
 use rangekv_model_redis::layout::{keys, value};
+use rangekv_node::Node;
 use rangekv_node::admin::ClusterAdmin;
 use rangekv_node::backups::requests::describe;
 use rangekv_node::tables::DynamoBackend;
-use rangekv_node::Node;
 use rangekv_proto::backup::{
-    answer, load, order, question, Catalog, Description, Outcome, Standby,
+    Catalog, Description, Outcome, Standby, answer, load, order, question,
 };
 use rangekv_proto::{ClusterVersion, StoreId};
 use rangekv_router_redis::reply;

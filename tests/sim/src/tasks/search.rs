@@ -8,13 +8,13 @@
 //! - A hash with a TTL that a search has missed does not come back (expired-means-removed).
 
 use super::clients::Notes;
-use super::gateway::{words, AtomicCommands, Call, TaskGateway};
+use super::gateway::{AtomicCommands, Call, TaskGateway, words};
 use crate::frontend::GatewayRequest;
-use crate::world::schedule::{Time, MS};
+use crate::world::schedule::{MS, Time};
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::join;
-use rangekv_model_redis::command_codec::{encode_command, RespVersion};
+use rangekv_model_redis::command_codec::{RespVersion, encode_command};
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::search::SearchInvocation;
@@ -26,7 +26,7 @@ use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::{RangeCommand, RangeSelector};
 use rangekv_router::txn::work::SubRequest;
 use rangekv_router_redis::reply;
-use rangekv_router_search::{follow_catalogs, SearchCoordinator, SearchNode};
+use rangekv_router_search::{SearchCoordinator, SearchNode, follow_catalogs};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -7,20 +7,20 @@
 //! - Each job ends, and a request that was accepted gets its table unless somebody interferes. A cancelled one never does.
 //! - The status of an import says whether its table exists. Deleted tables leave no records.
 
-use super::clients::{definitions, integer, schema, Notes};
+use super::clients::{Notes, definitions, integer, schema};
 use super::gateway::TaskGateway;
-use crate::backups::storage::{item, BUCKET, DAMAGED, FILE_ITEMS};
+use crate::backups::storage::{BUCKET, DAMAGED, FILE_ITEMS, item};
 use crate::world::schedule::{MS, SEC};
 use futures::join;
-use rangekv_backup::restore::{everything, table, RestoreTarget};
+use rangekv_backup::restore::{RestoreTarget, everything, table};
 use rangekv_node::admin::jobs;
 use rangekv_proto::backup::table_backup::State;
-use rangekv_proto::backup::{load, Scope, TableTransfer};
+use rangekv_proto::backup::{Scope, TableTransfer, load};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::backend::Backend;
 use rangekv_router_dynamo::error::Exception;
 use rangekv_router_dynamo::transfers::request_of;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

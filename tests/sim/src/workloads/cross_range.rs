@@ -17,16 +17,16 @@
 use super::jobs::{self, Jobs};
 use super::lease::{self, Lease};
 use super::transactions::{queue, words};
-use crate::checker::order::{check, Ended, Step, Txn};
+use crate::checker::order::{Ended, Step, Txn, check};
 use crate::cluster::Cluster;
-use crate::connection::{ended_by, Expected};
+use crate::connection::{Expected, ended_by};
 use crate::history::Outcome;
 use crate::world::random::stream;
 use bytes::Bytes;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::RngExt;
-use rangekv_model_redis::layout::keys::{record_key, Database};
+use rangekv_model_redis::layout::keys::{Database, record_key};
 use rangekv_router_redis::reply;
 use std::collections::BTreeMap;
 
@@ -510,7 +510,7 @@ impl Cluster {
                 other => {
                     return Err(format!(
                         "a RENAME is seen in part: the token is in {other:?} places"
-                    ))
+                    ));
                 }
             },
             Asked::Found => {

@@ -7,13 +7,13 @@ use super::transactions::words;
 use crate::checker::group::{Ack, Add, Gift, Id, Stream};
 use crate::checker::order::Ended;
 use crate::cluster::Cluster;
-use crate::connection::{ended_by, Expected};
+use crate::connection::{Expected, ended_by};
 use crate::history::Outcome;
 use crate::world::random::{log_uniform, stream};
 use bytes::Bytes;
-use rand::seq::IteratorRandom;
 use rand::RngExt;
-use rangekv_model_redis::layout::keys::{record_key, Database};
+use rand::seq::IteratorRandom;
+use rangekv_model_redis::layout::keys::{Database, record_key};
 use rangekv_router_redis::reply;
 use std::collections::BTreeMap;
 

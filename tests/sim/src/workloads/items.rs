@@ -20,7 +20,7 @@ use rangekv_model_dynamo::idempotency::IdempotencyToken;
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema, KeyType};
 use rangekv_model_dynamo::value::{DynamoValue, Item};
-use rangekv_model_dynamo::{keys, DynamoModel};
+use rangekv_model_dynamo::{DynamoModel, keys};
 use rangekv_router::txn::work::TxnWork;
 use rangekv_router_dynamo::ItemTransaction as Transaction;
 use std::sync::Arc;
@@ -138,7 +138,7 @@ impl ItemOp {
         let ended = match command::DynamoReply::decode(encoded)? {
             command::DynamoReply::Ended(mut ended) if ended.len() == 1 => ended.pop()?,
             command::DynamoReply::Repeated if matches!(self, ItemOp::Once(..)) => {
-                return Some(Reply::Any)
+                return Some(Reply::Any);
             }
             _ => return None,
         };

@@ -10,8 +10,8 @@
 use super::transactions::{queue, words};
 use crate::connection::Expected;
 use bytes::Bytes;
-use rand::rngs::SmallRng;
 use rand::RngExt;
+use rand::rngs::SmallRng;
 use rangekv_router_redis::reply;
 use std::collections::{BTreeMap, BTreeSet};
 

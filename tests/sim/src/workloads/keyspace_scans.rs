@@ -6,8 +6,8 @@
 //! client tries again.
 
 use bytes::Bytes;
-use rand::rngs::SmallRng;
 use rand::RngExt;
+use rand::rngs::SmallRng;
 use rangekv_router_redis::reply;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,8 +6,8 @@
 use super::transactions::words;
 use crate::world::random::log_uniform;
 use bytes::Bytes;
-use rand::rngs::SmallRng;
 use rand::RngExt;
+use rand::rngs::SmallRng;
 use rangekv_router_redis::reply;
 
 /// The key, and what is known of it. Moments are positions in the history.

@@ -7,16 +7,16 @@
 
 use super::transactions::{queue, words};
 use crate::checker::order::Ended;
-use crate::checker::queue::{check, Last, Use};
+use crate::checker::queue::{Last, Use, check};
 use crate::cluster::Cluster;
-use crate::connection::{ended_by, Expected};
+use crate::connection::{Expected, ended_by};
 use crate::history::Outcome;
 use crate::world::random::{log_uniform, stream};
 use bytes::Bytes;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::RngExt;
-use rangekv_model_redis::layout::keys::{record_key, Database};
+use rangekv_model_redis::layout::keys::{Database, record_key};
 use rangekv_router_redis::reply;
 
 /// Adds an element to each list.

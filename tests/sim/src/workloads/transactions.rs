@@ -10,7 +10,7 @@
 use super::workload::KeyKind;
 use crate::cluster::Cluster;
 use crate::connection::Expected;
-use crate::history::{pair, Op, OpId, Outcome, Reply};
+use crate::history::{Op, OpId, Outcome, Reply, pair};
 use crate::world::random::stream;
 use bytes::Bytes;
 use rand::RngExt;

@@ -5,13 +5,13 @@ use super::groups::Groups;
 use super::items::{self, ItemOp};
 use super::keyspace_scans::KEPT;
 use super::queues::Queues;
-use crate::history::{pair, Op};
+use crate::history::{Op, pair};
 use crate::world::random::{log_uniform, stream};
-use crate::world::schedule::{Time, MS};
+use crate::world::schedule::{MS, Time};
 use bytes::Bytes;
-use rand::rngs::SmallRng;
 use rand::RngExt;
-use rangekv_model_redis::layout::keys::{record_key, Database};
+use rand::rngs::SmallRng;
+use rangekv_model_redis::layout::keys::{Database, record_key};
 use std::collections::BTreeMap;
 use std::ops::Range;
 

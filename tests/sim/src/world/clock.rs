@@ -3,7 +3,7 @@
 //! The monotonic clock starts at a random value at each boot and runs at its own rate, within the bound that
 //! leases allow for. The wall clock is the true time plus an offset, and may jump.
 
-use super::schedule::{Time, MS};
+use super::schedule::{MS, Time};
 use rangekv_store::event::ClockReading;
 
 /// Wall clock at the start of every simulation, in ms since the Unix epoch.

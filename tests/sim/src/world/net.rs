@@ -8,9 +8,9 @@ use super::random::{exponential, stream};
 use super::schedule::Time;
 use crate::faults::Faults;
 use bytes::Bytes;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::RngExt;
 
 #[derive(Clone, Debug, Default)]
 struct Link {

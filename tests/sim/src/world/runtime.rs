@@ -5,16 +5,16 @@
 //! Invariant: the seed chooses among the tasks that are ready, whatever order they were woken in. Tokio's channels wake at random.
 
 use super::random::exponential;
-use super::schedule::{Time, MS};
+use super::schedule::{MS, Time};
 use crate::cluster::Caller;
 use crate::effects::RpcRequest;
 use bytes::Bytes;
-use futures::channel::oneshot::{channel, Sender};
+use futures::channel::oneshot::{Sender, channel};
 use futures::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::Mutex;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::RngExt;
 use rangekv_node::rpc::{Peer, Rpc};
 use rangekv_node::world::{DataDirFiles, LocalTask, World};
 use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};
@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use tonic::Status;

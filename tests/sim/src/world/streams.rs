@@ -3,7 +3,7 @@
 
 use super::random::exponential;
 use super::schedule::MS;
-use crate::cluster::{trace, Caller, Cluster, Event};
+use crate::cluster::{Caller, Cluster, Event, trace};
 use crate::effects::StoreCall;
 use rand::RngExt;
 use rangekv_proto::{PeerCall, RequestError};

@@ -7,9 +7,8 @@
 //! This must not stop a store that only has inherited an address. So it holds for [`PROBATION`], and at the address of the founding.
 //! The file `FOUNDED` has both. A store without that file never yields.
 
-use rangekv_node::identity::atomic_file;
 use rangekv_node::identity::membership::Membership;
-use rangekv_node::identity::{self, FORMAT, FirstStartMode, is_loopback};
+use rangekv_node::identity::{self, FORMAT, FirstStartMode, atomic_file, is_loopback};
 use rangekv_node::world::DataDirFiles;
 use rangekv_runtime::clock::wall_ms;
 use rangekv_runtime::network_status::is_network_up;

@@ -7,10 +7,9 @@
 //!    at most 8 s.
 
 use super::frontends::Frontends;
-use super::lone_founder;
 use super::ports::{OpenPorts, PortQuotas};
 use super::replacement::{self, open_data_dir};
-use super::security;
+use super::{lone_founder, security};
 use anyhow::Context;
 use rangekv_cli::terminal::output;
 use rangekv_frontend::grpc::port;

@@ -3,15 +3,13 @@
 use super::ports::OpenPorts;
 use anyhow::{bail, ensure};
 use rangekv_net::tls::{Principal, Role};
-use rangekv_node::identity::DataDir;
-use rangekv_node::identity::FirstStartMode;
 use rangekv_node::identity::address_book::AddressBook;
+use rangekv_node::identity::{DataDir, FirstStartMode};
 use rangekv_pd::state::StoreRole;
 use rangekv_runtime::options::NodeOptions;
-use rangekv_runtime::secure::SecureOptions;
 use rangekv_runtime::secure::dir::{CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD, stem};
-use rangekv_runtime::secure::issue_certs;
 use rangekv_runtime::secure::reload::CredentialWatcher;
+use rangekv_runtime::secure::{SecureOptions, issue_certs};
 
 /// Makes a store ask for the password and the access key in its directory, unless it was given others.
 pub fn use_secrets(options: &mut NodeOptions) {

@@ -249,9 +249,7 @@ fn listen(addresses: &[BindAddress], flag: &str, port: u16) -> anyhow::Result<Ve
 
 /// The answers of `CONFIG GET` that come from directives.
 fn parameters(options: &RedisServerOptions) -> Vec<(&'static str, String)> {
-    let shown = |path: Option<&std::path::Path>| {
-        path.map(|it| it.display().to_string()).unwrap_or_default()
-    };
+    let shown = |path: Option<&std::path::Path>| path.map_or_default(|it| it.display().to_string());
     let bind = Vec::from_iter(options.bind.iter().map(|it| it.ip.to_string()));
     let mut all = ports::redis_parameters(&options.node, options.redis_port);
     all.extend([
@@ -277,9 +275,7 @@ fn announce(options: &RedisServerOptions, addresses: &StoreAddresses) {
         *rangekv_cli::VERSION
     )];
     let socket = options.node.redis_socket.as_ref();
-    let socket = socket
-        .map(|it| it.display().to_string())
-        .unwrap_or_default();
+    let socket = socket.map_or_default(|it| it.display().to_string());
     let all = [
         ("redis ", &addresses.redis),
         ("socket", &socket),

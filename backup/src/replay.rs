@@ -6,13 +6,12 @@
 //! Invariant (old-records-are-skipped): a full backup of release 0.2.0 may have begun before the databases migrated, and then has
 //! [interleaved](keys::is_interleaved) records. The replay [of a point](ArchiveReplay::of_point) leaves them out. It refuses a point that needs them.
 
-use crate::Result;
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, FetchedObject};
-use crate::closed_scopes;
 use crate::pb::{ArchivePosition, Batch, Scope, Span};
 use crate::spans::{DisjointSpans, intersection, span};
 use crate::writes::{self, Write};
+use crate::{Result, closed_scopes};
 use bytes::Bytes;
 use futures::stream::{self, LocalBoxStream, StreamExt};
 use rangekv_model_dynamo::keys as items;

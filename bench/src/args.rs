@@ -214,7 +214,7 @@ impl BenchArgs {
         };
         if !has {
             let value = |value: Option<PossibleValue>| {
-                value.map_or_else(String::new, |value| value.get_name().to_owned())
+                value.map_or_default(|value| value.get_name().to_owned())
             };
             return Err(format!(
                 "--command {}: --protocol {} has no such request",

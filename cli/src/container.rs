@@ -4,14 +4,13 @@
 use crate::terminal::output;
 use rustix::fs::{AtFlags, Dir, Gid, Mode, OFlags, Uid, chownat, openat};
 use rustix::io::Errno;
-use std::fmt;
 use std::fs::{self, File};
-use std::io;
 use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fmt, io};
 
 /// Names the file that holds the gRPC address of this machine's node: `start` writes it, and
 /// commands that are given no address read it. Set by the image and by the systemd unit.

@@ -1,8 +1,7 @@
 //! `--otlp-endpoint` and `--trace-sample`, of all commands that run a node.
 
 use super::start::given;
-use crate::terminal::UsageError;
-use crate::terminal::address;
+use crate::terminal::{UsageError, address};
 use clap::Args;
 use rangekv_runtime::trace::TraceOptions;
 

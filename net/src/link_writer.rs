@@ -85,12 +85,9 @@ impl<S: FrameSource> FrameSender<S> {
 
     /// Sends what the source has, unless somebody is about to.
     pub(crate) fn send<'a>(&'a self, mut state: MutexGuard<'a, FrameSenderState<S>>) {
-        let Some(link) = state.link.clone() else {
+        let Some(link) = state.link.clone().filter(|_| !state.writing) else {
             return;
         };
-        if state.writing {
-            return;
-        }
         if let Some(parts) = state.next() {
             state.writing = true;
             self.write(state, &link, parts);

@@ -1,7 +1,6 @@
 //! Finds out who has a port that can't be listened on (proc(5), `/proc/net/tcp`).
 
-use std::fmt;
-use std::fs;
+use std::{fmt, fs};
 
 /// The state of a socket that listens, in `/proc/net/tcp`.
 const LISTEN: &str = "0A";

@@ -170,7 +170,7 @@ pub(crate) async fn replace<M: Message>(
     old: Option<&M>,
     new: Option<&M>,
 ) -> Result<bool, RouterError> {
-    let encode = |record: Option<&M>| Bytes::from(record.map(M::encode_to_vec).unwrap_or_default());
+    let encode = |record: Option<&M>| Bytes::from(record.map_or_default(M::encode_to_vec));
     let (expected, value) = (encode(old), encode(new));
     let write = Kind::WriteBackupRecord(WriteBackupRecord {
         name: name.to_owned(),

@@ -36,7 +36,6 @@ pub use disks::{BALANCE_SPARE_BYTES, DISK_FREE_BYTES_MIN, LOW_BYTES as DISK_LOW_
 pub use manual_operators::STOPPED_BY_HAND;
 pub use status::{DrainProgress, SchedulerStatus};
 
-use crate::boundary_hints;
 use crate::catch_up::{CatchUpProgress, CatchUpTracker};
 use crate::config::Config;
 use crate::move_progress::{MoveProgress, MoveTracker};
@@ -51,8 +50,8 @@ use crate::sentinel_master::SentinelMasters;
 use crate::slow_store::SlowStoreDetector;
 use crate::split_undo::HarmfulSplitDetector;
 use crate::state::{StoreRole, StoreState, check_incarnation};
-use crate::version;
 use crate::view::{ClusterView, FreeSpaceLevel, RangeView, StoreView};
+use crate::{boundary_hints, version};
 use bytes::Bytes;
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, PlacementState, RangeReport, ReplicaReport, Slowness, StoreRecord,
@@ -327,9 +326,7 @@ impl DriverLeaderState {
         store: StoreId,
         state: &PlacementState,
     ) -> Result<(), String> {
-        if !self.is_ready(state) {
-            return Err(self.not_ready(state));
-        }
+        self.is_ready(state).ok_or_else(|| self.not_ready(state))?;
         let holds = self.replicas_on(store);
         let config = Config::of(state);
         let is_live = self.is_live(now_ms, store, &config);
@@ -337,7 +334,7 @@ impl DriverLeaderState {
             let obstacle = schedule::drain_status::obstacle(&self.view(now_ms, state), store);
             return Err(format!(
                 "store {store} is up and holds {holds} replicas; drain it first, or stop it when `rangekv ctl store can-stop` allows that{}",
-                obstacle.map_or(String::new(), |why| format!(". Note that {why}"))
+                obstacle.map_or_default(|why| format!(". Note that {why}"))
             ));
         }
         // A store that this leader has not heard yet may only be late.

@@ -128,8 +128,8 @@ impl ReportedRoutes {
             );
         }
         let routes: Vec<_> = self.iter().collect();
-        for pair in routes.windows(2) {
-            let (left, right) = (&pair[0].range, &pair[1].range);
+        for [left, right] in routes.array_windows() {
+            let (left, right) = (&left.range, &right.range);
             assert!(!left.overlaps(right), "{left:?} overlaps {right:?}");
         }
     }

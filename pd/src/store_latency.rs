@@ -9,8 +9,7 @@
 //! All are medians of the last samples, so a single bad moment shows in none. At most one sample is taken per [`STEP_US`], so
 //! that a busy store judges by the last seconds, too, and not by its last few syncs.
 
-use rangekv_proto::StoreId;
-use rangekv_proto::internal;
+use rangekv_proto::{StoreId, internal};
 use std::collections::{BTreeMap, VecDeque};
 
 /// How often the worker is called, and the shortest time between two samples.

@@ -220,10 +220,10 @@ impl DriverLeaderState {
 
     /// The last heartbeat of each store to this leader, for its versions. Members of a new cluster count
     /// before they register, because they may hold replicas.
-    fn versions<'a>(
-        &'a self,
-        state: &'a PlacementState,
-    ) -> impl Iterator<Item = (StoreId, Option<&'a Heartbeat>)> + 'a {
+    fn versions(
+        &self,
+        state: &PlacementState,
+    ) -> impl Iterator<Item = (StoreId, Option<&Heartbeat>)> {
         let registered = present(state).map(|s| StoreId(s.store));
         let stores = registered.chain(self.unregistered(state));
         stores.map(|id| (id, self.store(id).map(|status| &status.report)))

@@ -25,7 +25,7 @@ impl DatabaseSettings {
         let checked = |row: &SettingSpec, record: String| row.check(records.get(&record)?).ok();
         let name = records.get(&record_name(db, "name"));
         DatabaseSettings {
-            name: name.map_or(String::new(), |it| String::from_utf8_lossy(it).into()),
+            name: name.map_or_default(|it| String::from_utf8_lossy(it).into()),
             memory_max: checked(&MEMORY_MAX, record_name(db, "maxmemory"))
                 .and_then(|it| it.parse().ok()),
             policy: checked(&POLICY, record_name(db, "policy"))

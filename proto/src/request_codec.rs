@@ -15,10 +15,9 @@
 //! Most of the traffic between stores is requests and responses. In this encoding, writing one appends a few bytes, and
 //! reading one takes a slice of the frame.
 
-use crate::internal as pb;
 use crate::types::*;
-use crate::varint;
 use crate::write_outcome::WriteId;
+use crate::{internal as pb, varint};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 

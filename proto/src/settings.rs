@@ -324,10 +324,8 @@ impl SettingValues {
     /// Checks that [`DATABASES`] is at least that of the cluster metadata. A lower one would hide keys.
     pub fn check_raises_databases(&self, records: &BTreeMap<String, Bytes>) -> Result<(), String> {
         let stored = SettingValues::new(records).number(&DATABASES);
-        if self.number(&DATABASES) < stored {
-            return Err(format!("it is {stored}, and can only be raised"));
-        }
-        Ok(())
+        let is_enough = self.number(&DATABASES) >= stored;
+        is_enough.ok_or_else(|| format!("it is {stored}, and can only be raised"))
     }
 
     /// Writes the settings of [`SettingArea::Redis`] that are set to the records of the cluster metadata.

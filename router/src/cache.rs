@@ -210,8 +210,8 @@ impl Routes {
 
     /// Panics unless the routes are in order and disjoint.
     pub fn check_invariants(&self) {
-        for pair in self.routes.windows(2) {
-            let (left, right) = (&pair[0].range, &pair[1].range);
+        for [left, right] in self.routes.array_windows() {
+            let (left, right) = (&left.range, &right.range);
             let is_before = !left.end.is_empty() && left.end <= right.start;
             assert!(is_before, "routes overlap: {left:?} and {right:?}");
         }

@@ -380,7 +380,7 @@ impl Dispatcher {
         Some(CallOutcome {
             id,
             result: Ok(reply),
-            range_end: routed.map_or_else(Bytes::new, |route| route.range.end.clone()),
+            range_end: routed.map_or_default(|route| route.range.end.clone()),
         })
     }
 
@@ -553,7 +553,7 @@ impl Dispatcher {
                 Some(RequestError::Busy { reason, .. }) => RouterError::Busy(reason.clone()),
                 why => RouterError::Unavailable(format!(
                     "{}; a later request of this connection went through",
-                    why.as_ref().map_or_else(String::new, |why| why.to_string())
+                    why.as_ref().map_or_default(|why| why.to_string())
                 )),
             };
             outcomes.push(CallOutcome::failed(call.id, error));

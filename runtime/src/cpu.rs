@@ -2,8 +2,7 @@
 //!
 //! A group's quota may be shared with other processes. So the periods in which the kernel has throttled the group count, too.
 
-use crate::clock;
-use crate::procfs;
+use crate::{clock, procfs};
 use std::fs;
 use std::path::Path;
 

@@ -14,8 +14,7 @@
 
 use super::fair_share;
 use super::options::CACHE_BYTES_MIN;
-use crate::clock;
-use crate::procfs;
+use crate::{clock, procfs};
 use rangekv_model::memory::{EvaluationMemory, MemoryCheck};
 use rangekv_model_redis::reply;
 use rangekv_net::frame::FRAME_BYTES;

@@ -6,9 +6,8 @@
 use bytes::{Bytes, BytesMut};
 use rangekv_proto::{ReplySink, Response};
 use rangekv_router::stores::StoreSender;
-use rangekv_router_redis::pubsub::PubSubHub;
-use rangekv_router_redis::pubsub::PubSubRequest;
 use rangekv_router_redis::pubsub::events::EventForwarder;
+use rangekv_router_redis::pubsub::{PubSubHub, PubSubRequest};
 use rangekv_store::notices::{NOTES, TAKEN_OVER, WRITTEN, WriteNotifier};
 use rangekv_store::shared::StoreShared;
 use std::io;

@@ -2,9 +2,7 @@
 //! tasks.
 
 use super::export_process::ExportRunner;
-use super::fair_share;
 use super::memory::{MemoryBudgets, MemoryMonitor, warn_of_small_cache};
-use super::notices;
 use super::options::NodeOptions;
 use super::pubsub::InboundPubSub;
 use super::rate_limiter::{RATE_MAX, RATE_MIN, RateLimiter};
@@ -27,6 +25,7 @@ use super::worker_threads::round::RoundContext;
 use super::worker_threads::store_latency;
 use super::worker_threads::watchdog::Watchdog;
 use super::world::{RealMachine, RealWorld};
+use super::{fair_share, notices};
 use crate::clock;
 use crate::trace::Tracer;
 use anyhow::Context;

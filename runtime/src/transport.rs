@@ -110,7 +110,7 @@ impl Transport {
             damage: Mutex::default(),
         });
         let this = Arc::downgrade(&transport);
-        let find = move |address: &str| this.upgrade().map_or(Vec::new(), |it| it.relays(address));
+        let find = move |address: &str| this.upgrade().map_or_default(|it| it.relays(address));
         let runtime = transport.process.runtime.clone();
         transport.process.dialer.use_relays(runtime, Box::new(find));
         transport

@@ -319,7 +319,7 @@ impl Storage for RaftStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(RaftState {
             hard_state: self.hard_state.clone(),
-            conf_state: self.descriptor.as_ref().map(conf_state).unwrap_or_default(),
+            conf_state: self.descriptor.as_ref().map_or_default(conf_state),
         })
     }
 

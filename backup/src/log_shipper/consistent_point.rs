@@ -62,7 +62,7 @@ pub(crate) struct ConsistentPoint {
 
 /// The bounds and members of a range of a consistent point.
 pub(crate) fn descriptor(led: &Led) -> RangeDescriptor {
-    led.range.as_ref().map(Into::into).unwrap_or_default()
+    led.range.as_ref().map_or_default(Into::into)
 }
 
 impl ConsistentPoint {

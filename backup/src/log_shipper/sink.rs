@@ -7,11 +7,10 @@
 
 use super::consistent_point::{ConsistentPoint, descriptor};
 use crate::archive::writer::ArchiveWriter;
-use crate::closed_scopes;
 use crate::pb::{Catalog, Led, Span};
 use crate::spans::span;
 use crate::writes::{self, Write};
-use crate::{Error, Result};
+use crate::{Error, Result, closed_scopes};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::continue_if;
@@ -81,10 +80,8 @@ impl ArchiveSink {
         if &span.start[..] >= PLACEMENT_END {
             return self.writer.clear(span);
         }
-        let inside = self.memory.range(span.start..span.end);
-        for key in inside.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.memory.remove(&key);
-        }
+        let inside = self.memory.extract_if(span.start..span.end, |_, _| true);
+        inside.for_each(drop);
     }
 
     fn write(&mut self, (key, value): Write) {

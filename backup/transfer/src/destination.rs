@@ -180,7 +180,7 @@ impl ImportDestination<'_> {
     /// Fails unless `request` [still holds](Self::is_wanted).
     pub fn check_wanted(&self, request: &Cutover) -> Result<()> {
         let ended = || Error::Refused("`rangekv import cutover` has ended".into());
-        self.is_wanted(request)().then_some(()).ok_or_else(ended)
+        self.is_wanted(request)().ok_or_else(ended)
     }
 
     /// Has `attempt` carry out the request to cut over, if there is one. `None` = the import goes on.

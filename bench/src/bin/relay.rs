@@ -125,8 +125,7 @@ impl Relay {
                 }
             }
             let now = Instant::now();
-            while let Some(&(_, id)) = self.timers.front().filter(|(due, _)| *due <= now) {
-                self.timers.pop_front();
+            while let Some((_, id)) = self.timers.pop_front_if(|(due, _)| *due <= now) {
                 self.pump(id);
             }
         }

@@ -13,8 +13,7 @@ use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::environment::{ProgressCallback, SourceCluster};
 use rangekv_backup::log_shipper::{self, LogShipper, Settings};
 use rangekv_backup::restore::{self, RestoreOutcome, RestoreScope};
-use rangekv_backup::verify;
-use rangekv_backup::{Error, Result, time_text};
+use rangekv_backup::{Error, Result, time_text, verify};
 use rangekv_proto::StoreId;
 use rangekv_proto::backup::{
     ContinuousBackup, Describe, Description, Window, answer, order, question,
@@ -25,8 +24,7 @@ use rangekv_router_dynamo::table::layout;
 use rangekv_runtime::backup_io::remote::RemoteCluster;
 use rangekv_runtime::backup_io::target::{self, ArchiveLocation};
 use rangekv_runtime::backup_io::world::TokioEnvironment;
-use rangekv_runtime::clock;
-use rangekv_runtime::with_causes;
+use rangekv_runtime::{clock, with_causes};
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;

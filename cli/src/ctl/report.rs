@@ -5,8 +5,7 @@
 use super::table::{self, StoreNameMap};
 use flate2::write::GzEncoder;
 use futures::future::join_all;
-use rangekv_node::admin::wire::NodeDiagnostics;
-use rangekv_node::admin::wire::{ClusterOverview, CtlCommand};
+use rangekv_node::admin::wire::{ClusterOverview, CtlCommand, NodeDiagnostics};
 use std::io;
 use std::path::{Path, PathBuf};
 

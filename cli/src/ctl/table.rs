@@ -314,9 +314,7 @@ fn backups(status: &ClusterStatus, names: &StoreNameMap) -> String {
 }
 
 fn at_this_pace(left_ms: Option<u64>) -> String {
-    left_ms.map_or(String::new(), |ms| {
-        format!(", {} at this pace", duration(ms))
-    })
+    left_ms.map_or_default(|ms| format!(", {} at this pace", duration(ms)))
 }
 
 /// A line for each store that misses log entries.
@@ -465,14 +463,14 @@ fn jobs(jobs: Vec<JobInfo>, names: &StoreNameMap) -> String {
             "bytes" => bytes(count),
             unit => format!("{count} {unit}"),
         };
-        amount(done) + &total.map_or(String::new(), |it| format!(" of {}", amount(it)))
+        amount(done) + &total.map_or_default(|it| format!(" of {}", amount(it)))
     };
     let row = |job: JobInfo| {
         [
             job.id,
             job.state,
-            job.store.map(|it| name(names, it)).unwrap_or_default(),
-            job.progress.map(progress).unwrap_or_default(),
+            job.store.map_or_default(|it| name(names, it)),
+            job.progress.map_or_default(progress),
             job.description,
             job.error.unwrap_or_default(),
         ]

@@ -9,7 +9,6 @@ use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_transfer::{
     Error, ProgressUnit, Result, ScratchSpace, StopFlag, TransferContext, TransferObserver,
 };
-use rustix::fs::{FlockOperation, flock};
 use serde_json::Value as Json;
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
@@ -147,7 +146,7 @@ pub fn finish(is_json: bool, outcome: Result<TransferReport>) -> ExitCode {
 /// Opens a directory, and locks it for as long as the file is open. Fails if a process has done so.
 fn lock(directory: &Path) -> std::io::Result<File> {
     let file = File::open(directory)?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+    file.try_lock()?;
     Ok(file)
 }
 

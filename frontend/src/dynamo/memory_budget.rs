@@ -38,9 +38,7 @@ impl RequestMemoryBudget {
             )));
         }
         // The text may have come compressed, and it stays while the request waits.
-        if !request::reserve(json.len()) {
-            return Err(no_memory());
-        }
+        request::reserve(json.len()).ok_or_else(no_memory)?;
         match tokio::time::timeout(REQUEST_TIME_MAX, self.free.acquire_many(bytes as u32)).await {
             Ok(Ok(permit)) if request::reserve(bytes + copies::ITEMS * json.len()) => {
                 Ok(Some(permit))

@@ -239,7 +239,7 @@ mod tests {
         let headers = lines[2..].iter().filter_map(|line| line.split_once(": "));
         let request = headers.fold(
             axum::http::Request::post(lines[0]),
-            |request, (name, value)| request.header(name, value),
+            |request, (name, value)| request.header(name, value.as_bytes()),
         );
         let (head, ()) = request.body(()).unwrap().into_parts();
         let verified = UnverifiedSignature::of(&head, now_s)

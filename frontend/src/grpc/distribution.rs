@@ -9,8 +9,6 @@ use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::forward::NotPdLeader;
 use rangekv_node::admin::stores::{role_name, store_name};
 use rangekv_node::admin::{CALL_TIME_MAX, ClusterAdmin, versioned_changes};
-use rangekv_proto::RangeId;
-use rangekv_proto::admin as pb;
 use rangekv_proto::admin::distribution_client::DistributionClient;
 use rangekv_proto::admin::distribution_server::Distribution;
 use rangekv_proto::admin::watch_catalog_event::Payload;
@@ -19,6 +17,7 @@ use rangekv_proto::admin::{
     MergeRangeResponse, MoveReplicaRequest, MoveReplicaResponse, SplitRangeRequest,
     SplitRangeResponse, TransferLeaderRequest, TransferLeaderResponse, WatchCatalogRequest,
 };
+use rangekv_proto::{RangeId, admin as pb};
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use rangekv_runtime::world::{PASSED_ON, passed_on};
 use std::collections::BTreeMap;

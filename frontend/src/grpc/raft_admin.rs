@@ -408,8 +408,8 @@ impl RaftGroupView {
         };
         StatusResponse {
             state: state.into(),
-            leader_id: leader.map(|store| self.name(store)).unwrap_or_default(),
-            leader_address: leader.map(|store| self.address(store)).unwrap_or_default(),
+            leader_id: leader.map_or_default(|store| self.name(store)),
+            leader_address: leader.map_or_default(|store| self.address(store)),
             term: replica.term,
             commit_index: replica.committed,
             applied_index: replica.applied,
@@ -427,7 +427,7 @@ impl RaftGroupView {
             lease_remaining_ms: replica.lease_remaining_ms,
             log_bytes: replica.log_bytes,
             size_bytes: replica.size_bytes,
-            transfer_target: transferee.map(|store| self.name(store)).unwrap_or_default(),
+            transfer_target: transferee.map_or_default(|store| self.name(store)),
             peers: replica.peers.iter().map(peer).collect(),
         }
     }

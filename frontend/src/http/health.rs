@@ -101,7 +101,7 @@ impl ReadinessState {
         match self.store {
             None => {
                 let notice = self.notice.clone();
-                let notice = notice.map(|n| format!(": {n}")).unwrap_or_default();
+                let notice = notice.map_or_default(|n| format!(": {n}"));
                 obstacles.push(format!("waits for its place in a cluster{notice}"));
             }
             Some(_) if !self.registered => {

@@ -150,7 +150,7 @@ impl StatusServerState {
     fn node(&self) -> Result<&Arc<RunningNode>, HttpError> {
         self.running().ok_or_else(|| {
             let (name, notice) = (self.here.membership.name(), self.here.membership.notice());
-            let notice = notice.map(|it| format!(": {it}")).unwrap_or_default();
+            let notice = notice.map_or_default(|it| format!(": {it}"));
             HttpError::unavailable(format!("{name} waits for its place in a cluster{notice}"))
         })
     }

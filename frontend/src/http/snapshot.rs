@@ -189,7 +189,7 @@ impl StatusSnapshot {
 async fn backfills(node: &RunningNode) -> Vec<Value> {
     let question = Kind::ReadTables(ReadTables {});
     let read = node.client.placement(question, AGE_MAX);
-    let tables = read.await.map_or(Vec::new(), |reply| reply.tables);
+    let tables = read.await.map_or_default(|reply| reply.tables);
     let mut all = Vec::new();
     for table in tables.iter().filter(|table| !table.deleting) {
         for index in &table.indexes {

@@ -10,21 +10,18 @@ use super::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationExpressions, OperationOutput,
     OperationResult, ScanPageRequest, ScanPageResult,
 };
-use super::cross_range;
 use super::derived_writes::{self, DerivedWrite, DerivedWrites};
 use super::encoded_items::measure;
 use super::expr::ast::ParsedUpdate;
 use super::expr::path::project;
 use super::expr::{ExpressionKind, Placeholders};
 use super::expr::{condition, parse_condition, parse_projection, parse_update, update};
-use super::fast_path;
 use super::idempotency::{self, IdempotencyToken};
 use super::item_codec::{decode_item, encode_item};
-use super::keys;
 use super::schema::InvalidOperation;
 use super::stream::{self, StreamShard};
 use super::value::{DEPTH_MAX, ITEM_BYTES_MAX, Item, item_size};
-use super::write_plan;
+use super::{cross_range, fast_path, keys, write_plan};
 use bytes::Bytes;
 use rangekv_model::eval::{EvalContext, Evaluator, Txn, View, continue_if};
 use rangekv_model::quarantine;
@@ -507,9 +504,7 @@ fn scan_page(
     } else {
         &page.start[..] >= context.start
     };
-    if !begins_here {
-        return Err(CommandAbort::OutsideRange);
-    }
+    begins_here.ok_or(CommandAbort::OutsideRange)?;
     let (start, end) = clip(context, &page.start, &page.end);
     let e = &page.expressions;
     let placeholders = e.placeholders();

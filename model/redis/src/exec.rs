@@ -56,9 +56,8 @@ use crate::layout::value::ValueRecord;
 use crate::table::action::{RouterAction, TransactionCommand};
 use crate::table::cross_range_plan::CrossRangePlan;
 use crate::table::key_specs::{CHANGES, KeyAccessModes, MovableKeys};
-use crate::table::row_builders;
 use crate::table::spec::{self, CommandFlags, CommandGroup, CommandScope, CommandSpec};
-use crate::table::subcommands;
+use crate::table::{row_builders, subcommands};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 
@@ -261,9 +260,7 @@ fn execute(call: &mut CommandCall) -> CommandResult {
         return Err(CommandError::Of("ERR too many commands in a transaction"));
     }
     for [key, stamp] in watched.as_chunks().0 {
-        if !call.contains(key) {
-            return Err(CommandError::OutsideRange);
-        }
+        call.contains(key).ok_or(CommandError::OutsideRange)?;
         if stamp.is_empty() {
             continue;
         }

@@ -13,10 +13,7 @@ use rustc_apfloat::ieee::Double;
 pub(crate) fn parse(text: &[u8]) -> Option<f64> {
     let value = read(text)?;
     let digits = text.iter().any(|b| b.is_ascii_digit());
-    if value.is_nan() || (value.is_infinite() && digits) {
-        return None;
-    }
-    if value == 0.0 && is_underflow(text) {
+    if value.is_nan() || (value.is_infinite() && digits) || (value == 0.0 && is_underflow(text)) {
         return None;
     }
     Some(value)

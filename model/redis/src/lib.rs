@@ -91,7 +91,7 @@ impl Evaluator for RedisModel {
 
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
         let command = command_codec::decode_command(command);
-        command.map_or(Vec::new(), |command| record_keys(command.db, &command.args))
+        command.map_or_default(|command| record_keys(command.db, &command.args))
     }
 
     fn change(
@@ -112,12 +112,12 @@ impl Evaluator for RedisModel {
 
     fn parts(&self, command: &Bytes, reply: &Bytes) -> Vec<(Bytes, Bytes)> {
         let command = command_codec::decode_command(command);
-        command.map_or(Vec::new(), |command| hot_keys::parts(&command, reply))
+        command.map_or_default(|command| hot_keys::parts(&command, reply))
     }
 
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
         let command = command_codec::decode_command(command);
-        command.map_or(Vec::new(), |command| hot_keys::of(&command, writes))
+        command.map_or_default(|command| hot_keys::of(&command, writes))
     }
 
     fn scans_keyspace(&self, command: &Bytes) -> bool {
@@ -180,7 +180,7 @@ fn evaluate(context: &EvalContext<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> By
 fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
     match InternalCommand::parse(&args[0]) {
         Some(internal) => internal.record_keys(db, args),
-        None => spec::lookup(&args[0]).map_or(Vec::new(), |spec| spec::record_keys(spec, db, args)),
+        None => spec::lookup(&args[0]).map_or_default(|spec| spec::record_keys(spec, db, args)),
     }
 }
 

@@ -3,10 +3,9 @@
 //! The evaluation that makes a change also checks its user's rights, so a name can't come to mean another index in between.
 
 use crate::args::{ArgParser, Result, quoted, unknown};
-use crate::guard;
 use crate::schema::{DocumentAccess, FtCreateOptions, Schema, authorize};
-use crate::skip_initial_scan;
 use crate::wire::{Catalog, Entry, Request, Response};
+use crate::{guard, skip_initial_scan};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{EvalContext, Txn, View};
@@ -48,7 +47,9 @@ impl Catalog {
             0 => txn.delete(keys::indexes(db)),
             1..=BYTES_MAX => txn.put(keys::indexes(db), self.encode_to_vec()),
             _ => {
-                return Err("ERR the definitions of a database's indexes have at most 1 MiB".into());
+                return Err(
+                    "ERR the definitions of a database's indexes have at most 1 MiB".into(),
+                );
             }
         }
         Ok(())
@@ -178,7 +179,7 @@ impl Entry {
             return Err(format!("ERR a field can't be called {name}"));
         }
         // A field brings further keys into the index only if the filter reads it.
-        let names = old.filter.as_ref().map_or(Vec::new(), |it| it.1.names());
+        let names = old.filter.as_ref().map_or_default(|it| it.1.names());
         if !skips_initial_scan {
             self.definition = skip_initial_scan::without_skipping(&self.definition)?;
         } else if names.iter().any(|name| added.find(name).is_some()) {

@@ -59,7 +59,7 @@ pub(crate) struct FieldValues {
 
 /// The name of the Redis key that a record belongs to.
 pub fn user_key(record_key: &[u8]) -> Bytes {
-    keys::decode(record_key).map_or(Bytes::new(), |(_, _, key)| key.into_owned().into())
+    keys::decode(record_key).map_or_default(|(_, _, key)| key.into_owned().into())
 }
 
 impl Document {

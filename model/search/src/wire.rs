@@ -284,7 +284,7 @@ impl Cell {
     }
 
     pub fn value(&self) -> ResultValue {
-        let text = || self.text.clone().map(ResultValue::Text).unwrap_or_default();
+        let text = || self.text.clone().map_or_default(ResultValue::Text);
         self.number.map_or_else(text, ResultValue::Number)
     }
 }

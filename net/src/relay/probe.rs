@@ -233,9 +233,7 @@ async fn exchange(stream: MaybeTlsStream, stall_max: Duration) -> io::Result<()>
                 return Err(ErrorKind::UnexpectedEof.into());
             }
         }
-        (echoed == sent)
-            .then_some(())
-            .ok_or_else(|| damaged("an echo"))
+        (echoed == sent).ok_or_else(|| damaged("an echo"))
     };
     tokio::try_join!(sending, receiving).map(drop)
 }

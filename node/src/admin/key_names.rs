@@ -30,7 +30,7 @@ impl TableNameLookup {
         let read = node
             .client
             .placement(Kind::ReadTables(ReadTables {}), CATALOG_TIME_MAX);
-        TableNameLookup(read.await.map_or(Vec::new(), |reply| reply.tables))
+        TableNameLookup(read.await.map_or_default(|reply| reply.tables))
     }
 
     fn table(&self, id: u32) -> String {

@@ -337,7 +337,7 @@ fn progress(
         } else {
             let view = leader.view(node.world.now_ms(), state);
             let obstacle = drain_status::obstacle(&view, StoreId(record.store));
-            let obstacle = obstacle.map_or(String::new(), |why| format!("; {why}"));
+            let obstacle = obstacle.map_or_default(|why| format!("; {why}"));
             format!("{replicas} of {at_first} replicas and {leaders} leaders are left{obstacle}")
         },
     }

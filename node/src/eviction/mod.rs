@@ -208,7 +208,7 @@ impl EvictionState {
             .map_err(|error| RequestError::Invalid(error.to_string()))?;
         if let Some(page) = report.wanted_page {
             let page = self.statistics.page(page);
-            return Ok(page.map_or(Bytes::new(), |it| it.encode_to_vec().into()));
+            return Ok(page.map_or_default(|it| it.encode_to_vec().into()));
         }
         self.statistics.merge(&report.accesses.unwrap_or_default());
         let mut state = self.state.lock();

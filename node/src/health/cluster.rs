@@ -178,10 +178,10 @@ pub(super) fn last_heard(age_ms: u64) -> String {
 }
 
 /// What the comparison of replicas has found.
-fn of_replicas<'a>(
-    status: &'a ClusterStatus,
-    facts: &'a ClusterHealthInput,
-) -> impl Iterator<Item = HealthFinding> + 'a {
+fn of_replicas(
+    status: &ClusterStatus,
+    facts: &ClusterHealthInput,
+) -> impl Iterator<Item = HealthFinding> {
     status.findings.iter().filter_map(|it| {
         let (replica, kind) = (format!("its replica of range {}", it.range), it.kind);
         let is_recent = it

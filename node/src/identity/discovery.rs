@@ -91,7 +91,9 @@ pub async fn meet(
         *membership.met.lock() = met;
         match next(&PeerIdentityReply::of(membership), answers)? {
             DiscoveryDecision::Found(members) => {
-                return Ok(found(world, membership, &members, InitialLayout::plan_placement).await?);
+                return Ok(
+                    found(world, membership, &members, InitialLayout::plan_placement).await?,
+                );
             }
             DiscoveryDecision::Join(addresses) => {
                 return join::join(world, membership, &addresses, None).await;

@@ -6,7 +6,7 @@ use super::{DataDir, DataDirError};
 use crate::world::DataDirFiles;
 use rangekv_proto::ClusterVersion;
 use rangekv_store::unless_absent;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -51,9 +51,10 @@ impl DataDir {
             .write(true)
             .open(path.join("LOCK"))
             .map_err(io_error)?;
-        if !try_lock(&lock).map_err(io_error)? {
-            return Err(DataDirError::InUse(path.to_path_buf()));
-        }
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => DataDirError::InUse(path.to_path_buf()),
+            TryLockError::Error(error) => io_error(error).into(),
+        })?;
 
         if !path.join("IDENTITY").try_exists().map_err(io_error)? {
             for sub in [LOG, STATE] {
@@ -112,14 +113,5 @@ impl DataDirFiles for DiskDataDirFiles {
     fn remove(&self, name: &str) -> io::Result<()> {
         let removed = unless_absent(fs::remove_file(self.path.join(name)))?;
         removed.map_or(Ok(()), |()| File::open(&self.path)?.sync_all())
-    }
-}
-
-fn try_lock(file: &File) -> io::Result<bool> {
-    use rustix::fs::{FlockOperation, flock};
-    match flock(file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(true),
-        Err(rustix::io::Errno::WOULDBLOCK) => Ok(false),
-        Err(e) => Err(e.into()),
     }
 }

@@ -146,7 +146,7 @@ impl DataDirCloneGuard {
     /// The answer to a ping.
     pub fn progress(&self) -> Bytes {
         let encode = |mark: RunMark| mark.encode_to_vec().into();
-        self.own_mark().map(encode).unwrap_or_default()
+        self.own_mark().map_or_default(encode)
     }
 
     /// `greeting`, with this run as its caller.

@@ -108,14 +108,13 @@ impl JobList {
         description: String,
         work: JobKind,
     ) -> &mut JobSpec {
-        self.0.push(JobSpec {
+        self.0.push_mut(JobSpec {
             id: format!("{kind}-{of}"),
             description,
             work,
             is_ready: true,
             progress: None,
-        });
-        self.0.last_mut().expect("a job was just added")
+        })
     }
 
     fn of_table(&mut self, ranges: &DynamoBackend, table: &TableRecord, backups: &[TableBackup]) {

@@ -534,7 +534,7 @@ impl Node {
     /// Members of which the leader, which is here, doesn't know that they keep up.
     fn lagging(&self, d: &RangeDescriptor) -> Vec<u64> {
         let cell = self.shared.cell(d.id);
-        let current = cell.map_or(Vec::new(), |cell| cell.keeping_up());
+        let current = cell.map_or_default(|cell| cell.keeping_up());
         let me = self.identity.store_id();
         let others = d.replicas.iter().filter(|r| r.store != me);
         let lagging = others.filter(|r| !current.contains(&r.id));
@@ -543,7 +543,7 @@ impl Node {
 
     fn missed(&self, d: &RangeDescriptor) -> Vec<Missed> {
         let cell = self.shared.cell(d.id);
-        let missed = cell.map_or(Vec::new(), |cell| cell.missed()).into_iter();
+        let missed = cell.map_or_default(|cell| cell.missed()).into_iter();
         let report = |(ReplicaId(replica), entries)| Missed { replica, entries };
         missed.map(report).collect()
     }

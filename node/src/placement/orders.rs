@@ -78,7 +78,7 @@ impl Node {
 
     /// Bounds have changed: who routes by the old ones, or watches the catalog, hears of it.
     async fn tell_of_bounds(&self, reply: Bytes) {
-        let routes = HeartbeatReply::decode(reply).map_or(Vec::new(), |r| r.routes);
+        let routes = HeartbeatReply::decode(reply).map_or_default(|r| r.routes);
         let routes = routes.iter().filter_map(|route| route.try_into().ok());
         self.cache.apply_routes(routes);
         let bump = Kind::BumpCatalog(BumpCatalog { expected: 0 });

@@ -319,7 +319,7 @@ pub fn describe(plan: &RecoveryPlan, surveys: &[StoreSurvey]) -> String {
     let newest = newest(surveys);
     for range in &plan.ranges {
         let known = newest.iter().find(|d| d.id.0 == range.range);
-        let bounds = known.map_or(String::new(), |d| format!(" {}", span(&d.start, &d.end)));
+        let bounds = known.map_or_default(|d| format!(" {}", span(&d.start, &d.end)));
         let outcome = match &range.outcome {
             RangeRecovery::Healthy => "left alone".into(),
             RangeRecovery::Recovered { on, ends_on } if ends_on.is_empty() => {

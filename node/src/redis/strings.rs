@@ -1,8 +1,7 @@
 //! Reads and writes strings of Redis's database 0 in the ranges that hold them.
 
-use crate::Node;
 use crate::client::{REQUEST_TIME_MAX, RouteTarget};
-use crate::request_memory as request;
+use crate::{Node, request_memory as request};
 use bytes::Bytes;
 use rangekv_model::eviction::KeyAccessStatistics;
 use rangekv_model_redis::command_codec::{RespVersion, encode_command};

@@ -4,9 +4,7 @@ pub mod catalog;
 mod count;
 pub mod memory_budget;
 
-use crate::Node;
-use crate::backups;
-use crate::request_memory as request;
+use crate::{Node, backups, request_memory as request};
 use bytes::Bytes;
 use catalog::TableCatalogCache;
 use count::TableItemCounts;
@@ -119,7 +117,7 @@ impl Backend for DynamoBackend {
 
     fn reserve(&self, bytes: usize) -> Result<(), DynamoError> {
         let fits = bytes < request::FREE_BYTES || request::reserve(bytes);
-        fits.then_some(()).ok_or_else(memory_budget::no_memory)
+        fits.ok_or_else(memory_budget::no_memory)
     }
 
     async fn transact(&self, work: Box<dyn TxnWork>) -> Result<Bytes, TxnFailure> {

@@ -174,11 +174,7 @@ impl DriverLeaderState {
     }
 
     /// What the other stores are busy with.
-    fn others_behind<'a>(
-        &'a self,
-        view: &'a ClusterView,
-        store: StoreId,
-    ) -> impl Iterator<Item = String> + 'a {
+    fn others_behind(&self, view: &ClusterView, store: StoreId) -> impl Iterator<Item = String> {
         let behind = self.voters_behind();
         let others = view.stores.iter().filter(move |s| s.id != store);
         others.filter_map(move |s| match behind.get(&s.id) {

@@ -26,9 +26,7 @@ impl DriverLeaderState {
         state: &PlacementState,
         wanted: ManualOperator,
     ) -> Result<OperatorId, String> {
-        if !self.is_ready(state) {
-            return Err(self.not_ready(state));
-        }
+        self.is_ready(state).ok_or_else(|| self.not_ready(state))?;
         if let ManualOperator::Merge { left, right } = wanted {
             return self.submit_merge(now_ms, state, left, right);
         }

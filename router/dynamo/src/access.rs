@@ -17,27 +17,16 @@ use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 
 /// The groups of actions. Each has DescribeTable, because libraries call it before they use a table.
+#[rustfmt::skip]
 const GROUPS: [(&str, &str); 4] = [
-    (
-        "read",
-        "BatchGetItem ConditionCheckItem DescribeBackup DescribeContinuousBackups DescribeExport DescribeImport DescribeStream \
-         DescribeTable DescribeTimeToLive GetItem GetRecords GetShardIterator ListBackups ListExports ListImports ListStreams ListTables ListTagsOfResource PartiQLSelect Query Scan",
-    ),
-    (
-        "write",
-        "BatchWriteItem ConditionCheckItem DeleteItem DescribeTable PartiQLDelete PartiQLInsert PartiQLUpdate \
-         PutItem UpdateItem",
-    ),
-    (
-        "manage",
-        "CreateTable DeleteTable DescribeContinuousBackups DescribeTable DescribeTimeToLive ListTables \
-         ListTagsOfResource TagResource UntagResource UpdateContinuousBackups UpdateTable UpdateTimeToLive",
-    ),
-    (
-        "backup",
-        "CreateBackup DeleteBackup DescribeBackup DescribeContinuousBackups DescribeExport DescribeImport DescribeTable \
-         ExportTableToPointInTime ImportTable ListBackups ListExports ListImports RestoreTableFromBackup RestoreTableToPointInTime UpdateContinuousBackups",
-    ),
+    ("read", "BatchGetItem ConditionCheckItem DescribeBackup DescribeContinuousBackups DescribeExport DescribeImport DescribeStream \
+         DescribeTable DescribeTimeToLive GetItem GetRecords GetShardIterator ListBackups ListExports ListImports ListStreams ListTables ListTagsOfResource PartiQLSelect Query Scan"),
+    ("write", "BatchWriteItem ConditionCheckItem DeleteItem DescribeTable PartiQLDelete PartiQLInsert PartiQLUpdate \
+         PutItem UpdateItem"),
+    ("manage", "CreateTable DeleteTable DescribeContinuousBackups DescribeTable DescribeTimeToLive ListTables \
+         ListTagsOfResource TagResource UntagResource UpdateContinuousBackups UpdateTable UpdateTimeToLive"),
+    ("backup", "CreateBackup DeleteBackup DescribeBackup DescribeContinuousBackups DescribeExport DescribeImport DescribeTable \
+         ExportTableToPointInTime ImportTable ListBackups ListExports ListImports RestoreTableFromBackup RestoreTableToPointInTime UpdateContinuousBackups"),
 ];
 
 /// The members of an entry of `TransactItems`, and their actions.
@@ -240,7 +229,7 @@ impl RequestPermissions {
         if self.allows(action, table, index) {
             return Ok(());
         }
-        let index = index.map_or(String::new(), |index| format!("/index/{index:.255}"));
+        let index = index.map_or_default(|index| format!("/index/{index:.255}"));
         let resource = format!("{table:.255}{index}");
         self.denied.get_or_init(|| format!("{action}:{resource}"));
         let why = format!(

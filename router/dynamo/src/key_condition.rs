@@ -55,9 +55,7 @@ pub fn bounds(
         let part = left.remove(key.name.as_str());
         named.push((key, part.ok_or_else(|| missed(&key.name))?));
     }
-    if !left.is_empty() {
-        return Err(unsupported());
-    }
+    left.is_empty().ok_or_else(unsupported)?;
     let sizes: Vec<usize> = named.iter().map(|(_, part)| value_bytes(part)).collect();
     let (partition_sizes, sort_sizes) = sizes.split_at(partition.len());
     check_key_sizes(partition_sizes, sort_sizes).map_err(DynamoError::validation)?;

@@ -4,29 +4,15 @@ use super::error::{DynamoError, Exception, Result, invalid_parameter};
 use super::request::RequestParams;
 
 /// Features, and their operations.
+#[rustfmt::skip]
 const OPERATIONS: [(&str, &str); 6] = [
-    (
-        "resource policies; `rangekv ctl key` gives permissions to access keys",
-        "DeleteResourcePolicy GetResourcePolicy PutResourcePolicy",
-    ),
-    (
-        "Contributor Insights",
-        "DescribeContributorInsights ListContributorInsights UpdateContributorInsights",
-    ),
-    (
-        "global tables",
-        "CreateGlobalTable DescribeGlobalTable DescribeGlobalTableSettings DescribeTableReplicaAutoScaling \
-         ListGlobalTables UpdateGlobalTable UpdateGlobalTableSettings UpdateTableReplicaAutoScaling",
-    ),
-    (
-        "bulk operations",
-        "CancelBulkOperation DescribeBulkOperation ListBulkOperations StartBulkPutItems",
-    ),
-    (
-        "connection to Kinesis",
-        "DescribeKinesisStreamingDestination DisableKinesisStreamingDestination \
-         EnableKinesisStreamingDestination UpdateKinesisStreamingDestination",
-    ),
+    ("resource policies; `rangekv ctl key` gives permissions to access keys", "DeleteResourcePolicy GetResourcePolicy PutResourcePolicy"),
+    ("Contributor Insights", "DescribeContributorInsights ListContributorInsights UpdateContributorInsights"),
+    ("global tables", "CreateGlobalTable DescribeGlobalTable DescribeGlobalTableSettings DescribeTableReplicaAutoScaling \
+         ListGlobalTables UpdateGlobalTable UpdateGlobalTableSettings UpdateTableReplicaAutoScaling"),
+    ("bulk operations", "CancelBulkOperation DescribeBulkOperation ListBulkOperations StartBulkPutItems"),
+    ("connection to Kinesis", "DescribeKinesisStreamingDestination DisableKinesisStreamingDestination \
+         EnableKinesisStreamingDestination UpdateKinesisStreamingDestination"),
     ("vector indexes", "SearchVectors"),
 ];
 

@@ -9,8 +9,7 @@
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use rangekv_model_redis::functions;
-use rangekv_model_redis::script;
+use rangekv_model_redis::{functions, script};
 use std::collections::HashMap;
 
 /// A copy of this age is as good as new.

@@ -27,7 +27,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     pub(crate) async fn change(&self, args: &[Bytes], expected: Option<Entry>) -> Result<Bytes> {
         let mut request = Request::to_catalog(RangeTask::Change, self.command.db, args);
         let rights = self.command.rights.as_ref();
-        request.rules = rights.map_or(Vec::new(), AclRights::rules);
+        request.rules = rights.map_or_default(AclRights::rules);
         request.expected = expected;
         let mut changed = ask(self.cluster, &request).await?;
         if let Some(marking) = changed.marking.take() {

@@ -163,7 +163,7 @@ async fn catalog(cluster: &impl SearchNode, db: Database, args: &[Bytes]) -> Res
 fn reserve(reservation: &Reservation, bytes: usize) -> Result<(), String> {
     // The reply is a second copy.
     let is_granted = reservation.raise_to(2 * bytes);
-    is_granted.then_some(()).ok_or_else(|| NO_MEMORY.into())
+    is_granted.ok_or_else(|| NO_MEMORY.into())
 }
 
 /// The result of a query. It has changed nothing yet, so it may be dropped.

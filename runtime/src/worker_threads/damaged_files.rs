@@ -13,12 +13,11 @@ use rangekv_proto::StoreId;
 use rangekv_store::engine::rocks::OpenError;
 use rangekv_store::unless_absent;
 use rangekv_store::worker::inspection::InspectionError;
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 const FOLDER_PREFIX: &str = "damaged-";
 

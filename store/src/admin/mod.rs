@@ -52,10 +52,10 @@ impl Replica {
             Ok(Some(Kind::VerifyLeader(_))) => self.verify_leader(ctx, waiter, confirmed),
             Ok(Some(Kind::Checksum(wanted))) => self.propose_checksum(ctx, waiter, &wanted),
             // These are answered by any replica, and do not reach this point.
-            Ok(Some(
-                Kind::Status(_) | Kind::Compact(_) | Kind::Rebuild(_) | Kind::RemoveCopyMark(_),
-            ))
-            | Ok(None) => invalid(waiter, "admin command without a kind"),
+            Ok(Some(Kind::Status(_) | Kind::Compact(_) | Kind::Rebuild(_)))
+            | Ok(Some(Kind::RemoveCopyMark(_)) | None) => {
+                invalid(waiter, "admin command without a kind")
+            }
             Err(e) => invalid(waiter, format!("admin command does not decode: {e}")),
         }
     }

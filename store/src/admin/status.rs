@@ -61,7 +61,7 @@ impl Replica {
                 .map_or(0, |(start, end)| ctx.engine.approximate_size(&start, &end)),
             locked_keys: locked,
             oldest_lock_ms: oldest_ns / 1_000_000,
-            merging: self.merging().map_or(String::new(), |m| format!("{m:?}")),
+            merging: self.merging().map_or_default(|m| format!("{m:?}")),
         }
     }
 

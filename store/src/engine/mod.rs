@@ -193,7 +193,7 @@ pub trait StateEngine: View + Send + Sync {
     /// The engine's own metrics; empty if it has none. Cheap enough for a call every
     /// few seconds.
     fn families(&self) -> Vec<MetricFamily> {
-        self.below().map_or(Vec::new(), |it| it.families())
+        self.below().map_or_default(|it| it.families())
     }
 
     /// The hits and the misses of the record cache since the start. It never blocks.

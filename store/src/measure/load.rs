@@ -153,10 +153,7 @@ impl<'a> FirstKeyView<'a> {
     }
 
     /// Shows the records of a scan to `visit`, and notes the first key.
-    fn noting<'v>(
-        &'v self,
-        visit: Visitor<'v>,
-    ) -> impl FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v {
+    fn noting(&self, visit: Visitor<'_>) -> impl FnMut(&[u8], &[u8]) -> ControlFlow<()> {
         move |key, value| {
             self.note(key);
             visit(key, value)

@@ -137,19 +137,9 @@ impl LoadMeter {
         let elapsed_ms = now_ms - began_ms;
         let rate =
             |at: usize| (now[at].saturating_sub(before[at]) * 1_000 + elapsed_ms / 2) / elapsed_ms;
-        let [
-            reads,
-            writes,
-            local_reads,
-            read_work,
-            local_writes,
-            write_work,
-            parts,
-            participant_work,
-            cross_range_per_minute,
-            waiting_ms,
-            pipelined,
-        ] = std::array::from_fn(rate);
+        let [reads, writes, local_reads, read_work] = [0, 1, 2, 3].map(rate);
+        let [local_writes, write_work, parts, participant_work] = [4, 5, 6, 7].map(rate);
+        let [cross_range_per_minute, waiting_ms, pipelined] = [8, 9, 10].map(rate);
         let load = TransactionLoad {
             local_reads,
             local_writes,

@@ -712,8 +712,7 @@ impl Replica {
                 self.read_locks_again();
                 let next = self.raw.raft.raft_log.last_index() + 1;
                 let error = self.not_leader();
-                while self.pending.back().is_some_and(|p| p.index == next) {
-                    let p = self.pending.pop_back().expect("just seen");
+                while let Some(p) = self.pending.pop_back_if(|p| p.index == next) {
                     ctx.metrics.refused.of(Refusal::Raft).increment();
                     p.sink.complete(p.token, Err(error.clone()));
                 }
@@ -747,10 +746,7 @@ impl Replica {
         self.clock_ms = self.clock_ms.max(latest_ms);
         self.pending_writes.add(writes);
         self.propose_batch(ctx);
-        if self.raw.raft.raft_log.last_index() == before {
-            return Err(self.not_leader());
-        }
-        Ok(())
+        (self.raw.raft.raft_log.last_index() != before).ok_or_else(|| self.not_leader())
     }
 
     /// Appends one entry through `raft`. Returns `None` if raft dropped it; then nothing has
@@ -826,8 +822,7 @@ impl Replica {
 
     /// Releases the replies that waited for entries up to `index`.
     pub(super) fn release(&mut self, index: u64, out: &mut Completions) {
-        while self.pending.front().is_some_and(|p| p.index <= index) {
-            let p = self.pending.pop_front().expect("just seen");
+        while let Some(p) = self.pending.pop_front_if(|p| p.index <= index) {
             out.push((p.sink, p.token, Ok(p.reply)));
         }
     }

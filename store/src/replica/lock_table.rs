@@ -322,7 +322,7 @@ impl<W> LockTable<W> {
 
     fn holders(&self, lock_key: &[u8]) -> std::slice::Iter<'_, GrantedLock> {
         let state = self.lock_keys.get(lock_key);
-        state.map(|it| it.holders.iter()).unwrap_or_default()
+        state.map_or_default(|it| it.holders.iter())
     }
 
     /// The transactions that hold a lock key.
@@ -384,7 +384,7 @@ impl<W> LockTable<W> {
     /// The lock key that was last in the way of the request at `place`; empty = none.
     pub fn waited_for(&self, place: u64) -> Bytes {
         let waiting = self.waiting.get(&place);
-        waiting.map(|it| it.behind.clone()).unwrap_or_default()
+        waiting.map_or_default(|it| it.behind.clone())
     }
 
     /// What others have closed where this request writes.
@@ -401,11 +401,7 @@ impl<W> LockTable<W> {
         self.closed.iter().find(writes)
     }
 
-    fn within<'a: 'k, 'k>(
-        &'a self,
-        start: &'k Bytes,
-        end: &'k Bytes,
-    ) -> impl Iterator<Item = (&'a Bytes, &'a LockKeyState)> + 'k {
+    fn within(&self, start: &Bytes, end: &Bytes) -> impl Iterator<Item = (&Bytes, &LockKeyState)> {
         let inside = self.lock_keys.range::<Bytes, _>(start..);
         inside.take_while(move |(lock_key, _)| end.is_empty() || *lock_key < end)
     }

@@ -59,11 +59,11 @@ impl UnwrittenChunks {
     }
 
     /// The records of `[start, end)`; `end` empty = unbounded.
-    fn between<'a>(
-        &'a self,
-        start: &'a [u8],
-        end: &'a [u8],
-    ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a Option<Bytes>)> + 'a {
+    fn between(
+        &self,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl DoubleEndedIterator<Item = (&Bytes, &Option<Bytes>)> {
         let is_before_end = move |key: &Bytes| end.is_empty() || key < end;
         let from = self
             .0

@@ -20,15 +20,11 @@ impl Replica {
         let now = ctx.now.mono_ns;
         let lease_ns = self.promises.lease_ns(now);
         let frozen = self.is_frozen();
-        let Some(lead) = self.lead.as_mut() else {
+        let Some(lead) = self.lead.as_mut().filter(|lead| lead.ready) else {
             return;
         };
-        if !lead.ready {
-            return;
-        }
         // The heartbeats of these rounds were lost. Their reads join a new round, with a new context.
-        while lead.rounds.front().is_some_and(|r| r.late) {
-            let round = lead.rounds.pop_front().expect("just seen");
+        while let Some(round) = lead.rounds.pop_front_if(|r| r.late) {
             lead.reads.extend(round.reads);
         }
         // Answers that came while the worker waited for its disk are only taken in after this. With a slow disk no

@@ -276,8 +276,7 @@ impl Replica {
     fn take_persisted(&mut self, now: ClockReading, sequence: u64) -> (Option<u64>, Vec<Message>) {
         let (mut number, mut messages) = (None, Vec::new());
         let enough = |unsynced: &UnsyncedReady| unsynced.sequence <= sequence;
-        while self.syncing.unsynced.front().is_some_and(enough) {
-            let unsynced = self.syncing.unsynced.pop_front().expect("just seen");
+        while let Some(unsynced) = self.syncing.unsynced.pop_front_if(|it| enough(it)) {
             number = Some(unsynced.number);
             messages.extend(unsynced.messages);
             let sends = self.lead.iter_mut().flat_map(|lead| &mut lead.sends);

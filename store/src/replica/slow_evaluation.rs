@@ -530,7 +530,7 @@ impl Replica {
         ctx.offloaded
             .push(OffloadedWork::Evaluate(Box::new(SlowEvaluation {
                 user: waiter.request.request_stream.user(),
-                wanted: wanted.as_ref().map(Arc::downgrade).unwrap_or_default(),
+                wanted: wanted.as_ref().map_or_default(Arc::downgrade),
                 of: (self.range, lead.term, number),
                 bounds_version: descriptor.epoch.version,
                 model,

@@ -173,12 +173,10 @@ impl Worker {
         tick: bool,
     ) {
         let moved_on = self.has_moved_on(source, epoch);
-        let Some(t) = self.replicas.get_mut(&target) else {
+        let found = self.replicas.get_mut(&target);
+        let Some(t) = found.filter(|t| t.may_propose_admin()) else {
             return;
         };
-        if !t.may_propose_admin() {
-            return;
-        }
         let members = stores(t.expect_descriptor());
         let everyone_knows = t.all_know(begun);
         let others = t.others();
@@ -338,12 +336,9 @@ impl Worker {
         target: RangeId,
         member: bool,
     ) {
-        let Some(r) = self.replicas.get_mut(&e.range) else {
+        let Some(r) = self.replicas.get_mut(&e.range).filter(|r| r.id == e.to) else {
             return;
         };
-        if r.id != e.to {
-            return;
-        }
         let frozen_at = r.unapplied_freeze(target).filter(|_| member);
         if let Some(index) = frozen_at {
             r.raw.raft.raft_log.commit_to(index);

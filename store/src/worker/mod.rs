@@ -851,7 +851,7 @@ impl Worker {
         let d = r.descriptor.as_ref()?;
         let mut hash = crc32fast::Hasher::new();
         hash.update(&d.encode());
-        hash.update(&r.merging().map(MergeRole::encode).unwrap_or_default());
+        hash.update(&r.merging().map_or_default(MergeRole::encode));
         let mut low = 0xcbf2_9ce4_8422_2325u64 ^ r.applied.index;
         for (start, end) in crate::meta::spans(d).all() {
             self.engine.scan(&start, &end, &mut |k, v| {
@@ -908,13 +908,8 @@ impl Worker {
         }
         // ranges-never-overlap (I2)
         bounds.sort_by(|a, b| a.start.cmp(&b.start));
-        for pair in bounds.windows(2) {
-            assert!(
-                !pair[0].overlaps(&pair[1]),
-                "ranges overlap on a store: {:?} and {:?}",
-                pair[0],
-                pair[1]
-            );
+        for [a, b] in bounds.array_windows() {
+            assert!(!a.overlaps(b), "ranges overlap on a store: {a:?} and {b:?}");
         }
     }
 }

@@ -378,12 +378,10 @@ impl Worker {
     /// Wakes a replica before a message is stepped into it. If the message is not from its leader,
     /// the replica also wakes its leader.
     pub(super) fn wake_for(&mut self, now: ClockReading, range: RangeId, message: &Message) {
-        let Some(r) = self.replicas.get(&range) else {
+        let quiesced = self.replicas.get(&range).filter(|r| r.is_quiesced());
+        let Some(r) = quiesced.filter(|r| r.is_woken_by(message)) else {
             return;
         };
-        if !r.is_quiesced() || !r.is_woken_by(message) {
-            return;
-        }
         let vote = crate::wire::asks_for_vote(message);
         let why = if vote { Wake::Vote } else { Wake::Message };
         let leader = r.raw.raft.leader_id;

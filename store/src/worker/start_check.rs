@@ -73,9 +73,7 @@ pub fn check_start(state: &dyn View, log: &RecoveredLog) -> Result<(), StartErro
         Some(number) => promised.is_some_and(|it| it.vote.to_be_bytes() == number[..]),
         None => ranges.is_empty(),
     };
-    if !is_own_log {
-        return Err(StartError::OtherLog);
-    }
+    is_own_log.ok_or(StartError::OtherLog)?;
     // Only a replica with a descriptor gets entries. That descriptor is durable, or follows from a durable one by splits.
     let was_merged = |range: &RangeId| merged.iter().any(|it| it.source.id == *range);
     let has_entries = |(range, log): (_, &RecoveredGroupLog)| {

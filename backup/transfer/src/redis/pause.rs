@@ -109,7 +109,7 @@ impl PauseRenewal {
         };
         let lapsed =
             || Error::Unavailable("the source's pause has ended before the cut-over".into());
-        let holds = || (Instant::now() < end).then_some(()).ok_or_else(lapsed);
+        let holds = || (Instant::now() < end).ok_or_else(lapsed);
         holds()?;
         if !time.is_zero() {
             self.paused_until = Some(end.max(self.masters.pause(time)?));

@@ -98,9 +98,7 @@ pub fn after(mut line: Vec<u8>, from: &mut impl BufRead, depth: usize) -> io::Re
             if from.take(length as u64 + 2).read_to_end(&mut text)? as u64 != length as u64 + 2 {
                 return Err(closed());
             }
-            if !text.ends_with(b"\r\n") {
-                return Err(not_resp(&text));
-            }
+            text.ends_with(b"\r\n").ok_or_else(|| not_resp(&text))?;
             text.truncate(length as usize);
             SourceReply::Text(text.into())
         }

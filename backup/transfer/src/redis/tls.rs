@@ -119,9 +119,7 @@ impl ServerCertVerifier for AnyNameVerifier {
             if !listed.any(|(_, it)| own.verify_signature(Some(it.public_key())).is_ok()) {
                 return Err(CertificateError::UnknownIssuer.into());
             }
-            if !own.validity().is_valid() {
-                return Err(CertificateError::Expired.into());
-            }
+            own.validity().is_valid().ok_or(CertificateError::Expired)?;
         } else {
             let (own, algorithms) = (ParsedCertificate::try_from(own)?, self.algorithms.all);
             verify_server_cert_signed_by_trust_anchor(&own, &self.roots, chain, now, algorithms)?;

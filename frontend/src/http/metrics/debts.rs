@@ -8,19 +8,11 @@ use std::borrow::Cow;
 pub(super) const SERIES_MAX: usize = 256;
 
 pub(super) fn of(debts: &[Debt]) -> impl Iterator<Item = MetricFamily> {
+    #[rustfmt::skip]
     let mut families = [
-        gauge(
-            "rangekv_debt_size",
-            "Work that writes have left to this store's background, in the unit of its kind. Absent while there is none.",
-        ),
-        gauge(
-            "rangekv_debt_bound",
-            "The size of a debt beyond which the writes that cause it are delayed.",
-        ),
-        gauge(
-            "rangekv_debt_delay_seconds",
-            "The least time between two small writes of one connection that a debt asks for; 0 if it delays nobody.",
-        ),
+        gauge("rangekv_debt_size", "Work that writes have left to this store's background, in the unit of its kind. Absent while there is none."),
+        gauge("rangekv_debt_bound", "The size of a debt beyond which the writes that cause it are delayed."),
+        gauge("rangekv_debt_delay_seconds", "The least time between two small writes of one connection that a debt asks for; 0 if it delays nobody."),
     ];
     for debt in debts {
         let labels = [

@@ -80,42 +80,17 @@ pub(super) fn of(frontends: &[FrontendCounts]) -> Vec<MetricFamily> {
     };
     let count =
         |name, help, read: fn(&FrontendCounts) -> Option<u64>| each(counter(name, help), read);
-    let connections = gauge(
-        "rangekv_frontend_connections",
-        "Open connections, by frontend.",
-    );
-    vec![
-        requests,
-        errors,
-        latency,
-        each(connections, |it| Some(it.connections)),
-        count(
-            "rangekv_frontend_connections_accepted_total",
-            "Connections accepted, by frontend.",
-            |it| Some(it.accepted),
-        ),
-        count(
-            "rangekv_frontend_connections_refused_total",
-            "Connections refused because there were too many, by frontend.",
-            |it| Some(it.refused),
-        ),
-        count(
-            "rangekv_frontend_connections_cut_off_total",
-            "Connections closed because their clients sent requests and did not read the answers, by \
-             frontend.",
-            |it| it.cut_off,
-        ),
-        count(
-            "rangekv_frontend_received_bytes_total",
-            "Bytes received, by frontend.",
-            |it| Some(it.snapshot.bytes_in),
-        ),
-        count(
-            "rangekv_frontend_sent_bytes_total",
-            "Bytes sent, by frontend.",
-            |it| Some(it.snapshot.bytes_out),
-        ),
-    ]
+    #[rustfmt::skip]
+    let totals = [
+        each(gauge("rangekv_frontend_connections", "Open connections, by frontend."), |it| Some(it.connections)),
+        count("rangekv_frontend_connections_accepted_total", "Connections accepted, by frontend.", |it| Some(it.accepted)),
+        count("rangekv_frontend_connections_refused_total", "Connections refused because there were too many, by frontend.", |it| Some(it.refused)),
+        count("rangekv_frontend_connections_cut_off_total",
+            "Connections closed because their clients sent requests and did not read the answers, by frontend.", |it| it.cut_off),
+        count("rangekv_frontend_received_bytes_total", "Bytes received, by frontend.", |it| Some(it.snapshot.bytes_in)),
+        count("rangekv_frontend_sent_bytes_total", "Bytes sent, by frontend.", |it| Some(it.snapshot.bytes_out)),
+    ];
+    Vec::from_iter([requests, errors, latency].into_iter().chain(totals))
 }
 
 pub(super) fn histogram(buckets: &[u64], sum_us: u64) -> SampleValue {

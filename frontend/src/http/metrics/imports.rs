@@ -46,13 +46,8 @@ pub(super) fn of(loads: &[RestoreInfo]) -> [MetricFamily; 5] {
             "rangekv_import_ready",
             "1 if an import is ready for its cut-over: it runs, follows its source, and has found no difference.",
             |it, silent_ms| {
-                SampleValue::Whole(
-                    (it.phase == "following"
-                        && silent_ms == 0
-                        && it.differences == 0
-                        && it.failure.is_none())
-                    .into(),
-                )
+                let follows = it.phase == "following" && silent_ms == 0;
+                SampleValue::Whole((follows && it.differences == 0 && it.failure.is_none()).into())
             },
         ),
     ]

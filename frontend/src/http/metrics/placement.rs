@@ -67,7 +67,6 @@ impl PlacementGauges {
 
 /// The metrics made from `facts`.
 pub(super) fn of(facts: &PlacementGauges) -> Vec<MetricFamily> {
-    let whole = |name, help, number| gauge(name, help).with(SampleValue::Whole(number));
     let running = gauge(
         "rangekv_placement_operators",
         "Operators under way, by scheduler. Only the placement driver's leader has the metrics \
@@ -92,36 +91,22 @@ pub(super) fn of(facts: &PlacementGauges) -> Vec<MetricFamily> {
         (reason.name(), count as u64)
     });
     let (entries, missed_ms) = facts.catching_up;
-    vec![
+    let [left_s, missed_s] =
+        [facts.moves.left_ms.unwrap_or(0), missed_ms].map(|it| it.div_ceil(1_000));
+    #[rustfmt::skip]
+    let numbers = [
+        ("rangekv_placement_ranges_under_replicated", "Ranges with fewer healthy voters than they should have.", facts.under_replicated),
+        ("rangekv_placement_moves_left_bytes", "Estimated size of the replicas that are still to be copied between stores.", facts.moves.left_bytes),
+        ("rangekv_placement_moves_left_seconds", "How long the copying goes on at its pace so far; 0 until the first replica has arrived.", left_s),
+        ("rangekv_placement_catching_up_entries", "Log entries that the voters on live stores miss while they lag.", entries),
+        ("rangekv_placement_catching_up_seconds", "How long the stores need for these entries at their pace so far; 0 if there is no estimate.", missed_s),
+    ];
+    let mut families = vec![
         labelled(running, "scheduler", facts.running.iter().copied()),
         labelled(proposed, "scheduler", facts.proposed.iter().copied()),
         labelled(not_split, "reason", vetoes),
         share.with(SampleValue::Number(facts.cross_range_share)),
-        whole(
-            "rangekv_placement_ranges_under_replicated",
-            "Ranges with fewer healthy voters than they should have.",
-            facts.under_replicated,
-        ),
-        whole(
-            "rangekv_placement_moves_left_bytes",
-            "Estimated size of the replicas that are still to be copied between stores.",
-            facts.moves.left_bytes,
-        ),
-        whole(
-            "rangekv_placement_moves_left_seconds",
-            "How long the copying goes on at its pace so far; 0 until the first replica has arrived.",
-            facts.moves.left_ms.unwrap_or(0).div_ceil(1_000),
-        ),
-        whole(
-            "rangekv_placement_catching_up_entries",
-            "Log entries that the voters on live stores miss while they lag.",
-            entries,
-        ),
-        whole(
-            "rangekv_placement_catching_up_seconds",
-            "How long the stores need for these entries at their pace so far; 0 if there is no \
-             estimate.",
-            missed_ms.div_ceil(1_000),
-        ),
-    ]
+    ];
+    families.extend(numbers.map(|(name, help, it)| gauge(name, help).with(SampleValue::Whole(it))));
+    families
 }

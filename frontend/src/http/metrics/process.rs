@@ -20,29 +20,14 @@ pub fn families(uptime: Duration) -> Vec<MetricFamily> {
         "process_cpu_seconds_total",
         "Processor time used, in user and system mode.",
     );
+    #[rustfmt::skip]
     let all = [
         Some(up.with(SampleValue::Number(uptime.as_secs_f64()))),
         stat.map(|it| cpu.with(SampleValue::Number(it.user_seconds + it.system_seconds))),
-        whole(
-            "process_resident_memory_bytes",
-            "Memory that is resident (RSS).",
-            memory.map(|it| it.resident_bytes),
-        ),
-        whole(
-            "process_virtual_memory_bytes",
-            "Address space in use.",
-            memory.map(|it| it.virtual_bytes),
-        ),
-        whole(
-            "process_open_fds",
-            "Open files, sockets among them.",
-            files.map(|count| count as u64),
-        ),
-        whole(
-            "process_max_fds",
-            "Files that may be open at the same time.",
-            limit.current,
-        ),
+        whole("process_resident_memory_bytes", "Memory that is resident (RSS).", memory.map(|it| it.resident_bytes)),
+        whole("process_virtual_memory_bytes", "Address space in use.", memory.map(|it| it.virtual_bytes)),
+        whole("process_open_fds", "Open files, sockets among them.", files.map(|count| count as u64)),
+        whole("process_max_fds", "Files that may be open at the same time.", limit.current),
         whole("process_threads", "Threads.", stat.map(|it| it.threads)),
     ];
     all.into_iter().flatten().collect()

@@ -33,7 +33,7 @@ pub(super) fn of(
         let labels = [("store", store.0.to_string().into())];
         up.add(labels, SampleValue::Whole(is_up.into()));
     }
-    let label = |read: fn(&RunningNode) -> String| node.map(read).unwrap_or_default().into();
+    let label = |read: fn(&RunningNode) -> String| node.map_or_default(read).into();
     let cluster = label(|it| format!("{:016x}", it.identity.cluster));
     let labels = [
         ("version", env!("CARGO_PKG_VERSION").into()),
@@ -42,7 +42,7 @@ pub(super) fn of(
         ("cluster", cluster),
     ];
     let ahead_ms = node.map_or(0, |it| it.shared.own_clock_ahead_ms());
-    let routes = node.map(|it| it.client.routes()).unwrap_or_default();
+    let routes = node.map_or_default(|it| it.client.routes());
     vec![
         gauge(
             "rangekv_build_info",

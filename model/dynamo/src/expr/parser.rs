@@ -139,11 +139,7 @@ impl<'a> Parser<'a> {
     }
 
     fn symbol(&mut self, symbol: &str) -> Result<()> {
-        if self.accept(symbol) {
-            Ok(())
-        } else {
-            Err(self.syntax())
-        }
+        self.accept(symbol).ok_or_else(|| self.syntax())
     }
 
     fn accept(&mut self, symbol: &str) -> bool {
@@ -307,9 +303,7 @@ impl<'a> Parser<'a> {
         if self.keyword("BETWEEN") {
             let left = self.as_operand(left);
             let low = self.operand()?;
-            if !self.keyword("AND") {
-                return Err(self.syntax());
-            }
+            self.keyword("AND").ok_or_else(|| self.syntax())?;
             let high = self.operand()?;
             self.check_between(&left, &low, &high);
             return Ok(Condition::Between(left, low, high));
@@ -701,9 +695,8 @@ impl<'a> Parser<'a> {
 
     fn set_value(&mut self) -> Result<SetOperand> {
         let left = self.set_operand()?;
-        let symbol = match self.word() {
-            symbol @ ("+" | "-") => symbol,
-            _ => return Ok(left),
+        let symbol @ ("+" | "-") = self.word() else {
+            return Ok(left);
         };
         self.take();
         self.not_appended(&left);

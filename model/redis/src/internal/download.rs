@@ -17,12 +17,11 @@
 //! an earlier one, and need not have been written in between.
 
 use crate::call::{CommandCall, CommandResult};
-use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::strings::{CHUNK_BYTES, StoredString, trimmed};
 use crate::layout::value::ValueKind;
 use crate::number::parse_int;
-use crate::reply;
+use crate::{continue_if, reply};
 use bytes::{Buf, Bytes};
 use std::ops::ControlFlow;
 

@@ -18,7 +18,7 @@ fn command(args: &[Bytes]) -> Option<&[Bytes]> {
 }
 
 pub(super) fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
-    command(args).map_or(Vec::new(), |command| crate::record_keys(db, command))
+    command(args).map_or_default(|command| crate::record_keys(db, command))
 }
 
 pub(super) fn may_grow(args: &[Bytes]) -> bool {

@@ -14,11 +14,8 @@
 //! Invariant: garbage collection removes only records that no command would have seen. It skips records of unknown types
 //! and unknown sub-keys, because a later version may have written them.
 
-use super::paging;
-use super::upload;
-use crate::RedisModel;
+use super::{paging, upload};
 use crate::call::{CommandCall, CommandResult};
-use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::{self, EventClasses};
 use crate::internal::InternalCommand;
@@ -26,6 +23,7 @@ use crate::layout::keys::{self, ClosedDatabases, DatabaseLayout, DatabaseSet};
 use crate::layout::value::{ValueKind, ValueRecord};
 use crate::types::data_type::{self, ElementOwnership, GarbageVerdict};
 use crate::types::hash::hash_expiry;
+use crate::{RedisModel, continue_if};
 use bytes::Bytes;
 use rangekv_model::eval::{KeyLookupCounts, View};
 use rangekv_model::statistics::RecordSummarizer;
@@ -296,9 +294,7 @@ pub(crate) fn clear_version(call: &mut CommandCall) -> CommandResult {
     let (Some(owner), Some(version), Some(end)) = parts else {
         return Err(CommandError::Syntax);
     };
-    if !call.contains(owner) {
-        return Err(CommandError::OutsideRange);
-    }
+    call.contains(owner).ok_or(CommandError::OutsideRange)?;
     // At the time 0 an expired key keeps its elements, and an upload its chunks. The metadata record or the mark must go first (expired-means-removed).
     let (mut probe, first) = (
         GarbageCollector::default(),

@@ -123,7 +123,7 @@ fn count_page(
     };
     let counts_of = |record: &Option<Bytes>| {
         let value = record.as_deref().map(ValueRecord::parse);
-        value.map(|it| it.summary().counts).unwrap_or_default()
+        value.map_or_default(|it| it.summary().counts)
     };
     let now_ms = if all { 0 } else { call.expired_until_ms() };
     while start < end && reads < limit {

@@ -9,9 +9,8 @@
 use super::paging::{ScannedPage, bounds, visit};
 use crate::call::{CommandCall, CommandResult};
 use crate::command_codec::RespVersion;
-use crate::continue_if;
 use crate::layout::keys;
-use crate::reply;
+use crate::{continue_if, reply};
 use bytes::Bytes;
 use rangekv_model::eval::{SEED_STEP, View};
 use std::ops::ControlFlow;

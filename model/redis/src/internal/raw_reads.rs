@@ -255,13 +255,7 @@ mod tests {
                     }
                 };
             }
-            all.extend(
-                bulks
-                    .as_chunks()
-                    .0
-                    .iter()
-                    .map(|[key, value]| (key.clone(), value.clone())),
-            );
+            all.extend(bulks.as_chunks::<2>().0.iter().cloned().map(<(_, _)>::from));
         }
         all
     }

@@ -144,9 +144,7 @@ pub(crate) fn take(call: &mut CommandCall) -> CommandResult {
 /// `\0PUT key value`.
 pub(crate) fn put(call: &mut CommandCall) -> CommandResult {
     let key = call.key(1);
-    if !call.contains(&key) {
-        return Err(CommandError::OutsideRange);
-    }
+    call.contains(&key).ok_or(CommandError::OutsideRange)?;
     let outcome = arrive(call, &key);
     if outcome.is_err() {
         // Some elements may be written already, and `RENAME` must not remove the source in another range.

@@ -35,7 +35,7 @@ fn split(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes])> {
 }
 
 pub(super) fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
-    split(args).map_or(Vec::new(), |(_, command)| crate::record_keys(db, command))
+    split(args).map_or_default(|(_, command)| crate::record_keys(db, command))
 }
 
 pub(super) fn may_grow(args: &[Bytes]) -> bool {

@@ -75,7 +75,7 @@ impl UploadReference {
 
 /// The arguments of a chunk; `upload` is `None` for the first one.
 pub fn part(key: &Bytes, upload: Option<u64>, offset: u64, bytes: Bytes) -> [Bytes; 5] {
-    let version = upload.map_or(Vec::new(), |it| it.to_be_bytes().to_vec());
+    let version = upload.map_or_default(|it| it.to_be_bytes().to_vec());
     let (name, offset) = (InternalCommand::Upload.arg(), offset.to_string());
     [name, key.clone(), version.into(), offset.into(), bytes]
 }
@@ -112,7 +112,7 @@ pub fn parse_name(with: &Bytes) -> Option<(Vec<usize>, Bytes)> {
 /// The record keys of `\0WITH`.
 pub(super) fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
     let spec = parse_name(&args[0]).and_then(|(_, name)| spec::lookup(&name));
-    spec.map_or(Vec::new(), |spec| spec::record_keys(spec, db, args))
+    spec.map_or_default(|spec| spec::record_keys(spec, db, args))
 }
 
 fn mark_key(key: &[u8], version: u64) -> Vec<u8> {
@@ -153,9 +153,7 @@ pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     let offset = parse_int(offset).and_then(|offset| u64::try_from(offset).ok());
     let offset = offset.ok_or(CommandError::NotInteger)?;
     let key = call.key(1);
-    if !call.contains(&key) {
-        return Err(CommandError::OutsideRange);
-    }
+    call.contains(&key).ok_or(CommandError::OutsideRange)?;
     call.txn.hide_elements();
     let end = offset.saturating_add(bytes.len() as u64);
     if end > STRING_BYTES_MAX {
@@ -190,9 +188,7 @@ pub(crate) fn evaluate_with(call: &mut CommandCall) -> CommandResult {
     let typed = name.to_ascii_lowercase();
     let typed = std::str::from_utf8(&typed).unwrap_or_default();
     let is_value = |at: &usize| key_of_value(typed, *at).is_some();
-    if !positions.iter().all(is_value) {
-        return Err(CommandError::Syntax);
-    }
+    positions.iter().all(is_value).ok_or(CommandError::Syntax)?;
     let mut args = call.args.to_vec();
     args[0] = name;
     let mut inner = CommandCall::new(call.context, call.protocol, call.db, &args, call.txn);

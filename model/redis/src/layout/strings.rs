@@ -26,12 +26,11 @@
 
 use super::keys;
 use super::value::{self, RAW, ValueKind, ValueRecord};
-use crate::WRITTEN_BYTES_MAX;
 use crate::call::{CommandCall, CommandResult};
-use crate::continue_if;
 use crate::error::CommandError;
 use crate::long_double::LongDouble;
 use crate::reply::{self, ReplyWriter};
+use crate::{WRITTEN_BYTES_MAX, continue_if};
 use bytes::Bytes;
 use rangekv_model::eval::{BYTES_PER_STEP, Txn, View};
 use rangekv_model::memory::make;
@@ -406,7 +405,7 @@ impl StringEdit {
                 StringSource::Whole(bytes) => chunk_of(bytes, number, chunk_bytes).to_vec(),
                 StringSource::Chunks(large) => {
                     let chunk = view.get(&large.chunk_key(key, number));
-                    chunk.map_or(Vec::new(), Vec::from)
+                    chunk.map_or_default(Vec::from)
                 }
             };
             let changed = false;

@@ -190,7 +190,7 @@ impl<'a, 't, E: From<RdbFileError>> RdbFileParser<'a, 't, E> {
 
     fn emit(&mut self, entry: RdbEntry) -> RdbResult<()> {
         self.refusal = (self.take)(entry).err();
-        self.refusal.is_none().then_some(()).ok_or(BAD)
+        self.refusal.is_none().ok_or(BAD)
     }
 
     fn file(&mut self) -> RdbResult<()> {
@@ -223,10 +223,8 @@ impl<'a, 't, E: From<RdbFileError>> RdbFileParser<'a, 't, E> {
     fn checksum(&mut self) -> RdbResult<()> {
         let input = self.reader.input.as_ref().expect("it reads a file");
         let (expected, _) = input.taken(&self.reader.rest);
-        if ![0, expected].contains(&self.reader.time()?) {
-            return Err(CommandError::Of("ERR it is damaged: its checksum is wrong"));
-        }
-        Ok(())
+        let is_whole = [0, expected].contains(&self.reader.time()?);
+        is_whole.ok_or(CommandError::Of("ERR it is damaged: its checksum is wrong"))
     }
 
     fn entries(&mut self) -> RdbResult<()> {
@@ -317,7 +315,7 @@ impl<'a, 't, E: From<RdbFileError>> RdbFileParser<'a, 't, E> {
                     let earlier = chunk(earlier, std::mem::take(&mut is_first), false);
                     self.refusal = (self.take)(earlier).err();
                 }
-                self.refusal.is_none().then_some(()).ok_or(BAD)
+                self.refusal.is_none().ok_or(BAD)
             };
             match module_id {
                 Some(id) => module::read(id, &mut self.reader, &mut emit)?,

@@ -112,9 +112,7 @@ pub(crate) fn write_suggestion(text: &[u8], score: f32, payload: &[u8], out: &mu
 
 /// Reads a value behind its id.
 pub(super) fn read(id: ModuleId, reader: &mut RdbReader, emit: ContentSink) -> RdbResult<()> {
-    if !id.is_supported() {
-        return Err(UNSUPPORTED);
-    }
+    id.is_supported().ok_or(UNSUPPORTED)?;
     if id.name() == JSON {
         let text = tagged(reader, STRING)?.text()?;
         pass(reader, None)?;

@@ -196,7 +196,7 @@ impl<'a> RdbReader<'a> {
             return Err(TOO_LONG);
         }
         input.refill(&mut self.rest, count);
-        (count <= self.rest.len()).then_some(()).ok_or(CUT_SHORT)
+        (count <= self.rest.len()).ok_or(CUT_SHORT)
     }
 
     pub fn byte(&mut self) -> RdbResult<u8> {

@@ -34,34 +34,19 @@ pub enum LuaCallTimeBound {
 use LuaCallTimeBound::{Checked as By, Instruction, Iterator, Own, Search, Sort};
 
 /// The names of the functions of a library, by their bound. The library `_G` has the global functions.
+#[rustfmt::skip]
 pub const ALLOWED: &[(&str, LuaCallTimeBound, &str)] = &[
-    (
-        "_G",
-        Instruction,
-        "assert error getmetatable ipairs next rawequal select tonumber tostring type",
-    ),
+    ("_G", Instruction, "assert error getmetatable ipairs next rawequal select tonumber tostring type"),
     // `prelude.lua` puts functions of its own before these.
-    (
-        "_G",
-        Instruction,
-        "pairs pcall rawget rawset setmetatable xpcall",
-    ),
+    ("_G", Instruction, "pairs pcall rawget rawset setmetatable xpcall"),
     ("_G", By(heap), "collectgarbage"),
     ("_G", By(loadstring), "loadstring"),
     ("_G", By(unpack), "unpack"),
     ("_G", Own, "gcinfo load"),
     ("coroutine", By(coroutine), "create wrap"),
     ("coroutine", Instruction, "resume running status yield"),
-    (
-        "math",
-        Instruction,
-        "abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp ldexp log log10 max min",
-    ),
-    (
-        "math",
-        Instruction,
-        "mod modf pow rad sin sinh sqrt tan tanh",
-    ),
+    ("math", Instruction, "abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp ldexp log log10 max min"),
+    ("math", Instruction, "mod modf pow rad sin sinh sqrt tan tanh"),
     ("math", Own, "random randomseed"),
     ("string", Instruction, "len sub"),
     ("string", By(byte), "byte"),
@@ -79,28 +64,12 @@ pub const ALLOWED: &[(&str, LuaCallTimeBound, &str)] = &[
     ("table", Sort, "sort"),
     ("table", Own, "foreach foreachi maxn"),
     ("os", Own, "clock"),
-    (
-        "bit",
-        Own,
-        "arshift band bnot bor bswap bxor lshift rol ror rshift tobit tohex",
-    ),
-    (
-        "cjson",
-        Own,
-        "decode decode_invalid_numbers decode_max_depth encode encode_invalid_numbers encode_keep_buffer",
-    ),
-    (
-        "cjson",
-        Own,
-        "encode_max_depth encode_number_precision encode_sparse_array new",
-    ),
+    ("bit", Own, "arshift band bnot bor bswap bxor lshift rol ror rshift tobit tohex"),
+    ("cjson", Own, "decode decode_invalid_numbers decode_max_depth encode encode_invalid_numbers encode_keep_buffer"),
+    ("cjson", Own, "encode_max_depth encode_number_precision encode_sparse_array new"),
     ("cmsgpack", Own, "pack unpack unpack_limit unpack_one"),
     ("struct", Own, "pack size unpack"),
-    (
-        "redis",
-        Own,
-        "acl_check_cmd breakpoint call debug error_reply log pcall replicate_commands set_repl setresp",
-    ),
+    ("redis", Own, "acl_check_cmd breakpoint call debug error_reply log pcall replicate_commands set_repl setresp"),
     ("redis", Own, "sha1hex status_reply"),
 ];
 

@@ -5,15 +5,12 @@
 //! - A script can be ended at any instruction ([`give_up`], [`abandon`]). It ends by unwinding, which Lua may turn into an
 //!   error that the script catches. So the end is also noted. Such a script calls no further command, and its result is void.
 
-use super::ScriptSource;
-use super::allowlist;
-use super::cjson;
 use super::context::ScriptContext;
-use super::convert;
 use super::coroutines::SPARES_MAX;
 use super::cross_range::STEPS_BESIDE_OTHERS;
 use super::kill::SlowScriptStart;
 use super::lua_function::{LuaArguments, lift, native};
+use super::{ScriptSource, allowlist, cjson, convert};
 use crate::command_codec::RespVersion;
 use crate::layout::keys::DatabaseSet;
 use crate::reply::{self, ReplyWriter};

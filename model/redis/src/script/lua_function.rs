@@ -5,8 +5,7 @@
 //! that is called behind `return` would take that line's place on the stack.
 
 use super::interpreter::spend;
-use mlua::ffi;
-use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
+use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value, ffi};
 use rangekv_model::eval::BYTES_PER_STEP;
 use rangekv_model::memory::make;
 use std::ffi::c_int;

@@ -105,10 +105,7 @@ pub fn gsub(stack: &LuaStack) -> CostCheckResult {
     let replaced = matches * stack.text(3).map_or(0, <[u8]>::len);
     work_on(text.len() + replaced);
     work(matches as u64 * REPLACEMENT);
-    if replaced > REPLACED_BYTES_MAX {
-        return Err(c"not enough memory");
-    }
-    Ok(())
+    (replaced <= REPLACED_BYTES_MAX).ok_or(c"not enough memory")
 }
 
 /// The offset that the third argument gives. It counts from 1, or from the end.

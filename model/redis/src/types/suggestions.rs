@@ -52,7 +52,7 @@ pub(crate) fn add(call: &mut CommandCall) -> CommandResult {
     let mut score = float::parse(&args[3]).ok_or(CommandError::Of("ERR invalid score"))? as f32;
     if let Some(entry) = entry_key(&dictionary, &args[2]) {
         let old = call.txn.get(&entry);
-        let (old_score, old_payload) = old.as_deref().map(parse_record).unwrap_or_default();
+        let (old_score, old_payload) = old.as_deref().map_or_default(parse_record);
         if increments {
             score += old_score;
         }

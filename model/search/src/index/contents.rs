@@ -303,7 +303,7 @@ impl SegmentMerge {
         goes_on: &dyn Fn() -> bool,
     ) -> Result<MergedSegment> {
         let not_needed = || String::from("ERR the merge is no longer needed");
-        let goes_on = || goes_on().then_some(()).ok_or_else(not_needed);
+        let goes_on = || goes_on().ok_or_else(not_needed);
         let (sources, mut graphs) = (&self.sources.0, Vec::new());
         // First, so that nothing is written in vain if they don't fit.
         let has_graphs = self.kind == MergeKind::Graphs;

@@ -378,10 +378,7 @@ pub(super) async fn give_up<B: Backend>(
     error: DynamoError,
 ) -> Result<()> {
     let table = table_maintenance::delete_if_loading(backend, new).await?;
-    if table.deleting {
-        return Err(error);
-    }
-    Ok(())
+    (!table.deleting).ok_or(error)
 }
 
 fn restoring(record: &TableRecord, caller: &CallerContext) -> Json {

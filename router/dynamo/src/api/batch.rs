@@ -6,12 +6,11 @@
 use super::items::{about, check_size, key_of, usable};
 use crate::backend::{Backend, RangeSelector, not_understood};
 use crate::capacity::{self, CapacityDetail, ConsumedUnits};
-use crate::cross_range;
 use crate::error::{DynamoError, Exception, Result, invalid};
-use crate::indexes;
 use crate::json::{self, item_json};
 use crate::request::{RequestParams, check_table_name, empty, table_of_arn};
 use crate::table::{NOT_THE_SCHEMA, check_key, plan};
+use crate::{cross_range, indexes};
 use bytes::Bytes;
 use futures::future::join_all;
 use rangekv_model_dynamo::command::{
@@ -80,9 +79,7 @@ pub async fn get<B: Backend>(backend: &B, request: RequestParams<'_>) -> Result<
             let mut operation = about(ItemAction::Get, &table, &item);
             operation.expressions = expressions.clone();
             let key = key_of(&operation);
-            if !seen.insert(key.clone()) {
-                return Err(duplicates());
-            }
+            seen.insert(key.clone()).ok_or_else(duplicates)?;
             parts.push(BatchItem {
                 table: at,
                 key,
@@ -189,9 +186,7 @@ pub async fn write_all<B: Backend>(
                 }
             }
             let key = key.ok_or_else(|| DynamoError::validation(NOT_THE_SCHEMA))?;
-            if !seen.insert(key.clone()) {
-                return Err(duplicates());
-            }
+            seen.insert(key.clone()).ok_or_else(duplicates)?;
             parts.push(BatchItem {
                 table: at,
                 key,

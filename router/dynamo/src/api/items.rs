@@ -2,13 +2,12 @@
 
 use crate::backend::{Backend, RangeSelector, not_understood, try_in_range};
 use crate::capacity::{self, CapacityDetail, ConsumedUnits};
-use crate::cross_range;
 use crate::error::{DynamoError, Exception, Result, invalid};
 use crate::expressions::{self, ParsedExpressions, check_update_keys};
-use crate::indexes;
 use crate::json::{self, ItemSerializer, body, item_json};
 use crate::request::RequestParams;
 use crate::table::{self, check_key};
+use crate::{cross_range, indexes};
 use rangekv_model_dynamo::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
     TableInfo,

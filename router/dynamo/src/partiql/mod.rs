@@ -20,11 +20,10 @@ mod to_expressions;
 
 pub use multi_statement::{batch, transaction};
 
-use super::CallerContext;
 use super::backend::Backend;
 use super::error::{DynamoError, Result, invalid};
-use super::json;
 use super::request::{self, RequestParams};
+use super::{CallerContext, json};
 use serde_json::{Value as Json, json};
 use single_item::SingleItemRequest;
 use statement::{Statement, StatementAction};

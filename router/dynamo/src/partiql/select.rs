@@ -139,15 +139,12 @@ impl<'a> SelectPlan<'a> {
         let descending = match &mut spans {
             _ if order.is_empty() => false,
             Some(spans) => sort(spans, order, &schema)?,
-            None if statement.clauses.is_empty() => {
-                return invalid(
-                    "Must have WHERE clause in the statement when using ORDER BY clause.",
-                );
-            }
             None => {
-                return invalid(
-                    "Must have at least one non-optional hash key condition in WHERE clause when using ORDER BY clause.",
-                );
+                let wanted = match statement.clauses[..] {
+                    [] => "WHERE clause in the statement",
+                    _ => "at least one non-optional hash key condition in WHERE clause",
+                };
+                return invalid(format!("Must have {wanted} when using ORDER BY clause."));
             }
         };
         let is_key = |name: &&str| schema.find(name).is_some();
@@ -229,15 +226,11 @@ fn sort(spans: &mut [SortKeySpan], order: &[(String, bool)], schema: &KeySchema)
     if descending {
         spans.reverse();
     }
-    match order
-        .first()
-        .filter(|(name, _)| *name == schema.partition.name)
-    {
+    let has_one_partition = spans.iter().all(|it| it.partition == spans[0].partition);
+    match order.first().filter(|it| it.0 == schema.partition.name) {
         Some((_, false)) => spans.sort_by(|a, b| a.partition.cmp(&b.partition)),
         Some((_, true)) => spans.sort_by(|a, b| b.partition.cmp(&a.partition)),
-        None if spans
-            .iter()
-            .all(|span| span.partition == spans[0].partition) => {}
+        None if has_one_partition => {}
         None => {
             return invalid(
                 "Must have hash key in ORDER BY clause when more than one hash key condition specified in WHERE clause.",

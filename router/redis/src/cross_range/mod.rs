@@ -581,7 +581,7 @@ impl CrossRangeCommands {
     fn own_reply(&self) -> Bytes {
         let of = |one: &TxnCommand| one.reply.clone().unwrap_or_default();
         if self.request.sent_as == SubmissionMode::Alone {
-            return self.commands.first().map(of).unwrap_or_default();
+            return self.commands.first().map_or_default(of);
         }
         let replies: Vec<Bytes> = self.commands.iter().map(of).collect();
         let bytes = replies.iter().map(Bytes::len).sum::<usize>();

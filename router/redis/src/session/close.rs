@@ -39,12 +39,12 @@ impl CloseState {
 
     /// Is dropped when the client no longer waits for its `WAIT`.
     pub fn waiter(&self) -> Weak<()> {
-        self.waiter.as_ref().map(Arc::downgrade).unwrap_or_default()
+        self.waiter.as_ref().map_or_default(Arc::downgrade)
     }
 
     /// Is dropped when the client no longer waits for slow searches.
     pub fn reader(&self) -> Weak<()> {
-        self.reader.as_ref().map(Arc::downgrade).unwrap_or_default()
+        self.reader.as_ref().map_or_default(Arc::downgrade)
     }
 
     /// Ends the running `WAIT`. Later ones may wait again.

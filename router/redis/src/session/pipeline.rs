@@ -574,8 +574,7 @@ impl Pipeline {
     /// The next command whose job holds nothing back, and whose timer is due. Each is returned once.
     #[inline]
     pub fn take_due(&mut self, now_ms: u64) -> Option<u64> {
-        self.alarms.front().filter(|(at_ms, _)| *at_ms <= now_ms)?;
-        self.alarms.pop_front().map(|(_, number)| number)
+        Some(self.alarms.pop_front_if(|(at_ms, _)| *at_ms <= now_ms)?.1)
     }
 }
 

@@ -386,7 +386,7 @@ impl GroupEntry {
                 count(&coordinator.shared.metrics.committed);
                 let reply = |(participant, at): (usize, usize)| {
                     let reply = participants[participant].replies.get_mut(at);
-                    reply.map(std::mem::take).unwrap_or_default()
+                    reply.map_or_default(std::mem::take)
                 };
                 Ok(places.into_iter().map(reply).collect())
             }

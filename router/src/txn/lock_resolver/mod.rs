@@ -503,12 +503,9 @@ impl LockedResolver<'_> {
 
     /// Goes on when all requests of a stage are answered.
     fn end_if_done(&mut self, id: TxnAttemptId) {
-        let Some(ending) = self.inner.endings.get_mut(&id) else {
+        let Some(ending) = self.inner.endings.get_mut(&id).filter(|it| it.open == 0) else {
             return;
         };
-        if ending.open > 0 {
-            return;
-        }
         match ending.stage {
             ResolutionStage::Asking => return,
             ResolutionStage::Committing if ending.forgets => {

@@ -14,7 +14,7 @@ impl TxnCoordinator {
             let call = |store| (store, PeerCall::PubSub(ask.clone()));
             io.stores.others().into_iter().map(call).collect()
         };
-        let others: Vec<_> = ask.map(asked).unwrap_or_default();
+        let others: Vec<_> = ask.map_or_default(asked);
         self.round.begin(1, &self.shared);
         self.round.open = others.len();
         self.stage = TxnStage::Inquiring(Vec::new());

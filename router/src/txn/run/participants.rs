@@ -122,7 +122,7 @@ impl TxnCoordinator {
         let mut sends = Vec::with_capacity(self.attempt.participants.len());
         for participant in 0..self.attempt.participants.len() {
             let at = shares.iter().position(|(other, _)| *other == participant);
-            let of = at.map_or(Vec::new(), |at| shares.swap_remove(at).1);
+            let of = at.map_or_default(|at| shares.swap_remove(at).1);
             let own = &self.attempt.participants[participant];
             let mut prepare = Prepare {
                 commands: self.commands(&[], &[]),

@@ -23,11 +23,10 @@ use bytes::Bytes;
 use rangekv_model::eval::View;
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
+use std::{fs, io};
 
 /// The size of a snapshot's files, bytes. It doubles with every second file, because each scan opens all files of level 0. A writer keeps
 /// its file's index and filter in memory: up to a twentieth of that size.

@@ -66,7 +66,7 @@ impl SummaryCache {
         let free = || set.iter().position(|it| it.1 == PackedSummary::default());
         let any = (new.counts.records > 0).then_some(hash as usize % WAYS);
         let way = own.or_else(free).or(any)?;
-        let entry = pack(new).map(|it| (hash, it)).unwrap_or_default();
+        let entry = pack(new).map_or_default(|it| (hash, it));
         let old = std::mem::replace(&mut set[way], entry);
         own.map(|_| unpack(old.1))
     }

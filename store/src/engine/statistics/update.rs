@@ -210,7 +210,7 @@ impl StatisticsUpdate<'_> {
             for &(id, key, record) in of_bucket {
                 let new = record
                     .as_ref()
-                    .map_or_else(RecordSummary::default, |it| model.summarize(key, it));
+                    .map_or_default(|it| model.summarize(key, it));
                 if let Some(owner) = owners.suspect(*model, key, new.extent) {
                     self.index_garbage(owner);
                 }

@@ -78,10 +78,7 @@ impl DiskContents {
     }
 
     fn check(&self) -> io::Result<()> {
-        if self.failing {
-            return Err(io::Error::other("simulated disk failure"));
-        }
-        Ok(())
+        (!self.failing).ok_or_else(|| io::Error::other("simulated disk failure"))
     }
 
     fn used(&self) -> u64 {

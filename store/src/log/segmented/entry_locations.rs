@@ -54,13 +54,8 @@ impl EntryLocations {
             self.places.clear();
         }
         let follows = first_index == self.next;
-        while self
-            .places
-            .back()
-            .is_some_and(|place| place.first_index >= first_index)
-        {
-            self.places.pop_back();
-        }
+        let is_replaced = |place: &mut EntryLocation| place.first_index >= first_index;
+        while self.places.pop_back_if(is_replaced).is_some() {}
         self.next = last_index + 1;
         match self.places.back_mut() {
             Some(last) if follows && last.segment == segment && last.bytes < PLACE_BYTES => {

@@ -22,10 +22,9 @@ use super::lock_table::{LockHolder, LockMode, NEW};
 use super::{ReceivedRequest, Replica, ReplicaContext};
 use crate::bugs::{self, Bug};
 use crate::consistent_read::{self, SeqlockTable};
-use crate::meta;
 use crate::metrics::Refusal;
-use crate::notices;
 use crate::txn_records::{self, Attempt};
+use crate::{meta, notices};
 use bytes::Bytes;
 use prepare::TxnWorkspace;
 use prost::Message as _;
@@ -441,9 +440,7 @@ impl Replica {
         let applied = self.applied.index;
         if let Some(lead) = self.lead.as_mut() {
             let ending = &mut lead.txns.ending;
-            while ending.front().is_some_and(|(index, _)| *index <= applied) {
-                ending.pop_front();
-            }
+            while ending.pop_front_if(|it| it.0 <= applied).is_some() {}
         }
     }
 }

@@ -412,8 +412,7 @@ impl Replica {
             attempt,
             evaluator,
             commands: commands.commands,
-            before: workspace
-                .map_or_else(AttemptSteps::default, |workspace| workspace.steps.clone()),
+            before: workspace.map_or_default(|workspace| workspace.steps.clone()),
             prepare,
             speculative_run: step.speculative_run,
             has_disk_space: !self.is_short_of_disk_space(ctx.full_stores),

@@ -5,9 +5,8 @@ use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::keys::{self, Database, DatabaseLayout};
 use crate::layout::value::ValueRecord;
-use crate::number;
-use crate::reply;
 use crate::types::data_type::StoredValue;
+use crate::{number, reply};
 use bytes::Bytes;
 
 /// `DEL key …`, `UNLINK key …`: returns how many keys existed. Both leave the elements of

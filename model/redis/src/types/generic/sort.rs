@@ -9,14 +9,13 @@
 
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, Database};
 use crate::layout::position::{self, ListEnd};
 use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::integer;
-use crate::reply;
 use crate::types::{list, zset};
+use crate::{float, reply};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_model::memory::{RECORD_BYTES, make};
@@ -137,7 +136,7 @@ pub(crate) fn sort(call: &mut CommandCall, readonly: bool) -> CommandResult {
         // The stored order must not depend on the form in which a set is kept.
         (sorts, options.alpha, options.by) = (true, true, None);
     }
-    let mut elements = source.map_or(Vec::new(), |source| load(&*call.txn, &source));
+    let mut elements = source.map_or_default(|source| load(&*call.txn, &source));
     if sorts {
         elements = in_order(call, elements, &options)?;
     } else if options.descending && !is_set {

@@ -7,17 +7,15 @@
 pub(crate) mod geohash;
 mod polygon;
 
-use super::zset::zset_range;
-use super::zset::{self, ZaddOptions};
+use super::zset::{self, ZaddOptions, zset_range};
 use crate::call::{CommandCall, CommandResult};
-use crate::continue_if;
 use crate::error::CommandError;
-use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::value::ValueKind;
 use crate::number::{integer, parse_int};
 use crate::reply::{self, ReplyWriter};
+use crate::{continue_if, float};
 use bytes::Bytes;
 use geohash::{GeoPoint, GeoShape};
 use polygon::Polygon;
@@ -483,7 +481,7 @@ pub(crate) fn search(call: &mut CommandCall, form: GeoSearchKind) -> CommandResu
     let source_at = if form == GeoSearchKind::Stored { 2 } else { 1 };
     let set = call.open_at(source_at, ValueKind::SortedSet)?;
     let query = GeoQuery::parse(call, form, set.as_ref())?;
-    let found = set.map_or(Vec::new(), |set| query.find(&set, call.txn));
+    let found = set.map_or_default(|set| query.find(&set, call.txn));
     let Some(at) = query.destination_at else {
         return Ok(query.reply(call, &found));
     };

@@ -161,9 +161,7 @@ fn fields(args: &[Bytes], wrong: &'static str) -> CommandResult<Vec<Bytes>> {
     let [word, count, fields @ ..] = args else {
         return Err(MISPLACED);
     };
-    if !word.eq_ignore_ascii_case(b"fields") {
-        return Err(MISPLACED);
-    }
+    word.eq_ignore_ascii_case(b"fields").ok_or(MISPLACED)?;
     if bounded(count, 1.., wrong)? != fields.len() as u64 {
         return Err(CommandError::Of(
             "ERR The `numfields` parameter must match the number of arguments",

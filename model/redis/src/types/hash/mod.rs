@@ -202,9 +202,7 @@ pub(super) fn fill(
     fields: &[HashField],
 ) -> TypeResult {
     for field in fields {
-        if !put(call, to, &field.name, &field.value) {
-            return Err(BAD_CONTENT);
-        }
+        put(call, to, &field.name, &field.value).ok_or(BAD_CONTENT)?;
         if field.expiry_ms.is_some() {
             hash_expiry::set_expiry(call, to, &field.name, field.expiry_ms);
         }

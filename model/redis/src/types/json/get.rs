@@ -32,7 +32,7 @@ pub(crate) fn get(call: &mut CommandCall) -> CommandResult {
     let mut output = JsonWriter::reply(&work, format);
     output.object(distinct.map(|it| (it.text(), it)), |output, path| {
         let is_found = write(output, &path.select(&work, &document)?, is_legacy)?;
-        is_found.then_some(()).ok_or_else(|| path.missing(""))
+        is_found.ok_or_else(|| path.missing(""))
     })?;
     Ok(reply::bulk(&output.finish()))
 }

@@ -98,10 +98,7 @@ impl CommandCall<'_, '_> {
 
     /// Refuses more than so many arguments, including the name.
     fn at_most(&self, count: usize) -> TypeResult {
-        if self.args.len() > count {
-            return Err(self.wrong_arity());
-        }
-        Ok(())
+        (self.args.len() <= count).ok_or_else(|| self.wrong_arity())
     }
 }
 

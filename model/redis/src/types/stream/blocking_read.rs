@@ -100,7 +100,7 @@ pub fn without_block(args: &[Bytes]) -> Option<Vec<Bytes>> {
 /// The group of an `XREADGROUP` whose arguments are right.
 pub fn group_of(args: &[Bytes]) -> Bytes {
     let group = XreadArgs::parse(args).ok().and_then(|r| r.group);
-    group.map_or(Bytes::new(), |(group, _)| group.clone())
+    group.map_or_default(|(group, _)| group.clone())
 }
 
 /// The arguments with which `XPENDING` answers an empty array, or what is wrong with a key or its group.

@@ -278,9 +278,7 @@ pub(crate) fn read(kind: u8, reader: &mut RdbReader, emit: ContentSink<'_>) -> R
             emit(saved.take_chunk())
         };
         let group = read_group(kind, reader, &mut emit_with)?;
-        if !names.insert(group.name.clone()) {
-            return Err(BAD);
-        }
+        names.insert(group.name.clone()).ok_or(BAD)?;
         saved.groups.push(group);
     }
     if kind >= KIND_8_6 {
@@ -453,9 +451,7 @@ fn read_group(
             KIND_7_2.. => Some(reader.time()?).filter(|active| *active != UNKNOWN),
             _ => Some(seen_ms),
         };
-        if !names.insert(name.clone()) {
-            return Err(BAD);
-        }
+        names.insert(name.clone()).ok_or(BAD)?;
         let consumer = |pending| RdbConsumer {
             name: name.clone(),
             seen_ms,

@@ -38,9 +38,7 @@ pub(crate) fn xpending(call: &mut CommandCall) -> CommandResult {
     if argc == 3 {
         return summary(call);
     }
-    if !(6..=9).contains(&argc) {
-        return Err(CommandError::Syntax);
-    }
+    (6..=9).contains(&argc).ok_or(CommandError::Syntax)?;
     let (mut at, mut idle_ms) = (3, 0);
     if call.args[3].eq_ignore_ascii_case(b"idle") {
         idle_ms = integer(&call.args[4])?;

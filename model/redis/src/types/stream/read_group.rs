@@ -7,10 +7,9 @@ use super::group::{ConsumerGroup, PendingEntry, PendingOwner};
 use super::read::{StreamReplyEntries, XreadArgs, reply_streams};
 use super::{RedisStream, StreamId, nack};
 use crate::call::{CommandCall, CommandResult};
-use crate::continue_if;
 use crate::error::{CommandError, printable};
 use crate::events::EventClasses;
-use crate::reply;
+use crate::{continue_if, reply};
 use bytes::Bytes;
 
 /// That a consumer has asked, and got nothing, is written at most once in so many milliseconds.

@@ -5,14 +5,13 @@
 //! necessary, and keeps the key's expiry. Parts of a large string that were never written are skipped.
 
 use super::STRING_BYTES_MAX;
-use crate::WRITTEN_BYTES_MAX;
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::strings::{CHUNK_BYTES, StoredString, StringEdit};
 use crate::number::{integer, parse_int};
-use crate::reply;
 use crate::types::arguments::{bounded, keyword};
+use crate::{WRITTEN_BYTES_MAX, reply};
 use bytes::Bytes;
 use rangekv_model::eval::BYTES_PER_STEP;
 use std::collections::BTreeMap;

@@ -42,7 +42,7 @@ pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
     parse_options(&call.args[3..])?;
     let cells = LcsTable::cells(length(&a), length(&b))?;
     call.txn.spend((cells / CELLS_PER_STEP) as u64);
-    let all = |text: Option<StoredString<'_>>| text.map_or(Vec::new(), |text| text.all(&*call.txn));
+    let all = |text: Option<StoredString<'_>>| text.map_or_default(|text| text.all(&*call.txn));
     compare(call.protocol, call.args, &all(a), &all(b))
 }
 

@@ -37,7 +37,7 @@ const ANSWER_TOO_LONG: CommandError = CommandError::Of(
 /// Refuses a reply that is too long. This comes before any write, because a replaced value exists only in the reply.
 pub(crate) fn check_answer(bytes: u64) -> CommandResult<()> {
     let fits = bytes <= ANSWERED_BYTES_MAX;
-    fits.then_some(()).ok_or(ANSWER_TOO_LONG)
+    fits.ok_or(ANSWER_TOO_LONG)
 }
 
 /// The part `[from, to)` of `length` bytes or bits that `start` and `end` name, both included; `None` if it is empty. Negative
@@ -258,8 +258,5 @@ pub(crate) fn msetnx(call: &mut CommandCall) -> CommandResult {
 }
 
 fn check_pairs(call: &CommandCall) -> CommandResult<()> {
-    if call.args.len().is_multiple_of(2) {
-        return Err(call.wrong_arity());
-    }
-    Ok(())
+    (call.args.len() % 2 == 1).ok_or_else(|| call.wrong_arity())
 }

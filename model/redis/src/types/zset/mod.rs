@@ -17,9 +17,7 @@ pub(crate) mod zset_range;
 
 use super::data_type::{BAD_CONTENT, TypeResult};
 use crate::call::{CommandCall, CommandResult};
-use crate::continue_if;
 use crate::error::CommandError;
-use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, SCORES};
 use crate::layout::meta::ObjectEncoding;
@@ -27,6 +25,7 @@ use crate::layout::rank;
 use crate::layout::value::ValueKind;
 use crate::rdb::{RdbWriter, kind};
 use crate::reply::{self, ReplyWriter};
+use crate::{continue_if, float};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;

@@ -5,16 +5,14 @@
 
 use super::zset_range::{reply_members, store};
 use crate::call::{CommandCall, CommandResult};
-use crate::continue_if;
 use crate::error::CommandError;
-use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::value::ValueKind;
 use crate::number::integer;
-use crate::reply;
 use crate::types::arguments::bounded;
 use crate::types::set::set_algebra::SetOperation;
 use crate::types::zset;
+use crate::{continue_if, float, reply};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::collections::BTreeMap;

@@ -13,10 +13,9 @@ use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::float;
 use crate::layout::collection::Collection;
-use crate::layout::keys;
 use crate::layout::meta::ObjectEncoding;
-use crate::layout::rank;
 use crate::layout::value::ValueKind;
+use crate::layout::{keys, rank};
 use crate::number::{integer, range_within};
 use crate::reply::{self, ReplyWriter};
 use crate::types::zset;
@@ -162,7 +161,7 @@ fn among_scores(
             LexBound::Lowest => None,
             min => next(&[], &to, &|member| min.is_above(member)),
         };
-        (below.map(after).unwrap_or_default(), to)
+        (below.map_or_default(after), to)
     } else {
         let from = match set.meta.encoding {
             ObjectEncoding::Small | ObjectEncoding::Integers => {
@@ -391,10 +390,9 @@ pub(crate) fn zrange(
 /// `ZRANGESTORE destination source min max …`: how many members the destination has then.
 pub(crate) fn zrangestore(call: &mut CommandCall) -> CommandResult {
     let query = parse(call.args, 2, None, None, true)?;
-    let found = match call.open_at(2, ValueKind::SortedSet)? {
-        Some(set) => query.find(&set, &*call.txn),
-        None => Vec::new(),
-    };
+    let found = call
+        .open_at(2, ValueKind::SortedSet)?
+        .map_or_default(|set| query.find(&set, &*call.txn));
     let destination = call.key(1);
     Ok(store(call, &destination, &found, "zrangestore"))
 }

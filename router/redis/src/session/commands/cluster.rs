@@ -22,12 +22,10 @@ use bytes::Bytes;
 use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::error::printable;
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_model_redis::number;
-use rangekv_model_redis::reply;
-use rangekv_model_redis::search;
 use rangekv_model_redis::table::action::{CrossNodeCommand, SearchCommand};
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::wait::WaitTarget;
+use rangekv_model_redis::{number, reply, search};
 use rangekv_proto::{StoreId, UserNameHash};
 use rangekv_router::stores::StoreSender;
 use std::sync::Weak;
@@ -454,7 +452,7 @@ fn metaraft(sub: &Bytes, rest: &[Bytes]) -> Result<MetaraftCommand, Bytes> {
         ("status", []) => MetaraftCommand::Status,
         ("addlearner", [store] | [store, _]) => MetaraftCommand::AddLearner {
             store: text(store),
-            address: rest.get(1).map(text).unwrap_or_default(),
+            address: rest.get(1).map_or_default(text),
         },
         ("promote", [store]) => MetaraftCommand::Promote(text(store)),
         ("remove", [store]) => MetaraftCommand::Remove(text(store)),

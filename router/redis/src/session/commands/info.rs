@@ -379,10 +379,10 @@ fn command_stats(frontend: &RedisFrontend, lines: &mut InfoLines) {
 }
 
 /// Error replies by kind, since the last reset.
-fn errors<'a>(
-    snapshot: &'a FrontendMetricsSnapshot,
-    since: &'a FrontendMetricsSnapshot,
-) -> impl Iterator<Item = (&'static str, u64)> + 'a {
+fn errors(
+    snapshot: &FrontendMetricsSnapshot,
+    since: &FrontendMetricsSnapshot,
+) -> impl Iterator<Item = (&'static str, u64)> {
     let before = |i: usize| since.errors.get(i).map_or(0, |(_, count)| *count);
     let all = snapshot.errors.iter().enumerate();
     all.map(move |(i, (kind, count))| (*kind, count - before(i)))

@@ -184,59 +184,44 @@ impl Session {
         });
         let mut reply = ReplyWriter::new(self.state.protocol);
         match &args[1].to_ascii_lowercase()[..] {
-            b"masters" | b"primaries" => put_all(
-                &mut reply,
-                names
-                    .iter()
-                    .filter_map(|name| view.describe_master(here, name)),
-            ),
-            b"master" | b"primary" => {
-                let fields = view.describe_master(here, name?);
-                put(
+            b"masters" | b"primaries" => {
+                let describe = |name| view.describe_master(here, name);
+                put_all(
                     &mut reply,
-                    &fields
-                        .ok_or_else(|| reply::error("ERR this process is no part of a cluster"))?,
+                    names.iter().map(|it| &it[..]).filter_map(describe),
                 );
+            }
+            b"master" | b"primary" => {
+                let alone = || reply::error("ERR this process is no part of a cluster");
+                let fields = view.describe_master(here, name?).ok_or_else(alone)?;
+                put(&mut reply, &fields);
             }
             b"get-master-addr-by-name" | b"get-primary-addr-by-name" => {
                 let Some(master) = master else {
                     return Ok(reply::nil_array(self.state.protocol));
                 };
-                reply
-                    .array(2)
-                    .bulk(master.host(here).as_bytes())
-                    .bulk(master.port.to_string().as_bytes());
+                let (host, port) = (master.host(here), master.port.to_string());
+                reply.array(2).bulk(host.as_bytes()).bulk(port.as_bytes());
             }
-            b"replicas" | b"slaves" => put_all(
-                &mut reply,
-                view.replicas(name?)
-                    .map(|it| view.describe_replica(here, &typed, it)),
-            ),
-            b"sentinels" => put_all(
-                &mut reply,
-                name.map(|_| view.all_but(Some(view.cluster.me)))?
-                    .map(|it| view.describe_sentinel(here, it)),
-            ),
+            b"replicas" | b"slaves" => {
+                let describe = |it| view.describe_replica(here, &typed, it);
+                put_all(&mut reply, view.replicas(name?).map(describe));
+            }
+            b"sentinels" => {
+                let others = name.map(|_| view.all_but(Some(view.cluster.me)))?;
+                put_all(
+                    &mut reply,
+                    others.map(|it| view.describe_sentinel(here, it)),
+                );
+            }
             b"ckquorum" => {
-                let usable = name
-                    .map(|_| view.all_but(None))?
-                    .filter(|it| it.is_up)
-                    .count();
-                return match master {
-                    Some(_) => Ok(format!(
-                        "+OK {usable} usable Sentinels. This node can name a master\r\n"
-                    )
-                    .into()),
-                    None => Err(reply::error(&format!(
-                        "NOQUORUM {usable} usable Sentinels. This node is cut off from the majority"
-                    ))),
-                };
+                let usable = name.map(|_| view.all_but(None).filter(|it| it.is_up).count())?;
+                let said = format!("{usable} usable Sentinels. This node");
+                let cut_off = format!("NOQUORUM {said} is cut off from the majority");
+                master.ok_or_else(|| reply::error(&cut_off))?;
+                return Ok(format!("+OK {said} can name a master\r\n").into());
             }
-            b"myid" => {
-                return Ok(reply::bulk(
-                    view.cluster.node_id(view.cluster.me).as_bytes(),
-                ));
-            }
+            b"myid" => _ = reply.bulk(view.cluster.node_id(view.cluster.me).as_bytes()),
             b"failover" => {
                 return Err(reply::error(
                     "ERR SENTINEL FAILOVER is not supported. Clients leave a node that is stopped, or after `rangekv ctl store drain`",

@@ -42,57 +42,42 @@ impl Session {
             let name = spec.name.to_ascii_uppercase();
             Err(reply::error(&format!("ERR {name} {why}")))
         };
+        let is = |at: usize, word: &[u8]| args[at].eq_ignore_ascii_case(word);
+        let (node, is_throwaway) = (&self.frontend.node, self.frontend.config.is_throwaway);
         match action {
-            ServerCommand::BgSave | ServerCommand::BgRewriteAof
-                if self.frontend.config.is_throwaway =>
-            {
+            ServerCommand::BgSave | ServerCommand::BgRewriteAof if is_throwaway => {
                 refused(KEEPS_NOTHING)
             }
-            ServerCommand::BgSave => match &args[1..] {
-                [how] if !how.eq_ignore_ascii_case(b"schedule") => {
-                    Err(CommandError::Syntax.to_reply())
-                }
-                [_, _, ..] => Err(CommandError::Syntax.to_reply()),
-                _ if self.frontend.node.ask_for_restore_point() => {
-                    Ok(reply::simple("Background saving started"))
-                }
+            ServerCommand::BgSave => match args.len() {
+                2 if !is(1, b"schedule") => Err(CommandError::Syntax.to_reply()),
+                3.. => Err(CommandError::Syntax.to_reply()),
+                _ if node.ask_for_restore_point() => Ok(reply::simple("Background saving started")),
                 _ => refused(NO_BACKUP),
             },
             ServerCommand::BgRewriteAof => Ok(reply::simple(
                 "Background append only file rewriting started",
             )),
-            ServerCommand::LastSave => Ok(reply::int(
-                (self.frontend.node.restore_point_ms() / 1_000) as i64,
-            )),
+            ServerCommand::LastSave => Ok(reply::int((node.restore_point_ms() / 1_000) as i64)),
             ServerCommand::Role if self.login.user.name == SENTINEL_USER => {
-                let (names, mut reply) = (
-                    self.frontend.master_names(),
-                    ReplyWriter::new(self.state.protocol),
-                );
+                let names = self.frontend.master_names();
+                let mut reply = ReplyWriter::new(self.state.protocol);
                 reply.array(2).bulk(b"sentinel").bulks(names);
                 Ok(reply.finish())
             }
             ServerCommand::Role => Ok(self.role()),
+            ServerCommand::ReplicaOf if is(1, b"no") && is(2, b"one") => Ok(reply::ok()),
             ServerCommand::ReplicaOf => match number::parse_int(&args[2]) {
-                _ if args[1].eq_ignore_ascii_case(b"no")
-                    && args[2].eq_ignore_ascii_case(b"one") =>
-                {
-                    Ok(reply::ok())
-                }
                 Some(0..=65535) => refused(
                     "is not supported: every node takes writes, and the cluster places replicas by itself",
                 ),
                 _ => Err(reply::error("ERR Invalid master port")),
             },
-            ServerCommand::Failover => match args {
-                [_, how] if how.eq_ignore_ascii_case(b"abort") => {
-                    Err(reply::error("ERR No failover in progress."))
-                }
-                _ => refused(
-                    "is not supported: ranges have leaders of their own. CLUSTER FAILOVER makes the store that is \
-                     asked their leader",
-                ),
-            },
+            ServerCommand::Failover if args.len() == 2 && is(1, b"abort") => {
+                Err(reply::error("ERR No failover in progress."))
+            }
+            ServerCommand::Failover => refused(
+                "is not supported: ranges have leaders of their own. CLUSTER FAILOVER makes the store that is asked their leader",
+            ),
             ServerCommand::Psync => refused(NO_STREAM),
             ServerCommand::ReplConf => self.state.snapshot.configure(args),
             ServerCommand::SwapDb => swap(self.state.db.layout, &args[1], &args[2]),

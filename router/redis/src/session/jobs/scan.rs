@@ -81,7 +81,7 @@ impl ScanCall {
         let place = scan_cursor::read(scan::parse_cursor(&args[1]).map_err(error)?);
         let place = place.ok_or_else(|| scan::INVALID_CURSOR.to_reply())?;
         let options = scan::ScanOptions::of_keys(&args[2..]).map_err(error)?;
-        let pattern = options.pattern.map(paging::pattern).unwrap_or_default();
+        let pattern = options.pattern.map_or_default(paging::pattern);
         let kind = options.type_name.cloned().unwrap_or_default();
         // No reply is longer than this, so a greater count means the same.
         let count = options.count.min(1 << 20);

@@ -95,12 +95,9 @@ impl PartialUpload {
         match result {
             Ok(upload) => {
                 let mut confirmed = self.confirmed();
-                while let Some(part) = self.chunks.front() {
-                    if confirmed + part.len() as u64 > upload.length {
-                        break;
-                    }
+                let fits = |confirmed, part: &Bytes| confirmed + part.len() as u64 <= upload.length;
+                while let Some(part) = self.chunks.pop_front_if(|it| fits(confirmed, it)) {
                     confirmed += part.len() as u64;
-                    self.chunks.pop_front();
                     self.sent = self.sent.saturating_sub(1);
                     self.failures = 0;
                 }

@@ -97,9 +97,7 @@ fn read_queue(reader: &mut RdbReader) -> Result<Vec<(Bytes, StreamId)>, CommandE
     for _ in 0..reader.length()? {
         reader.note_element()?;
         let (id, ms, seq) = (reader.text()?, reader.number()?, reader.number()?);
-        if !seen.insert(id.clone()) {
-            return Err(BAD);
-        }
+        seen.insert(id.clone()).ok_or(BAD)?;
         queue.push((id, StreamId { ms, seq }));
     }
     Ok(queue)

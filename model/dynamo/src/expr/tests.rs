@@ -129,113 +129,45 @@ fn conditions() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn wrong_conditions() {
     for (text, why) in [
         ("", "The expression can not be empty;"),
         ("n1 =", "Syntax error; token: \"<EOF>\", near: \"=\""),
         ("n1 = :n )", "Syntax error; token: \")\", near: \":n )\""),
         ("a ! b", "Syntax error; token: \"!\", near: \"a ! b\""),
-        (
-            "size = :n",
-            "Attribute name is a reserved keyword; reserved keyword: size",
-        ),
-        (
-            "n1 = :q",
-            "An expression attribute value used in expression is not defined; attribute value: :q",
-        ),
-        (
-            "#q = :n",
-            "An expression attribute name used in the document path is not defined; attribute name: #q",
-        ),
+        ("size = :n", "Attribute name is a reserved keyword; reserved keyword: size"),
+        ("n1 = :q", "An expression attribute value used in expression is not defined; attribute value: :q"),
+        ("#q = :n", "An expression attribute name used in the document path is not defined; attribute name: #q"),
         ("foo(n1)", "Invalid function name; function: foo"),
-        (
-            "n1 = contains(a, :x)",
-            "The function is not allowed to be used this way in an expression; function: contains",
-        ),
-        (
-            "attribute_exists(:n)",
-            "Operator or function requires a document path; operator or function: attribute_exists",
-        ),
-        (
-            "contains(tags)",
-            "Incorrect number of operands for operator or function; operator or function: contains, number of operands: 1",
-        ),
-        (
-            "begins_with(txt, :n)",
-            "Incorrect operand type for operator or function; operator or function: begins_with, operand type: N",
-        ),
-        (
-            "n1 < :true",
-            "Incorrect operand type for operator or function; operator or function: <, operand type: BOOL",
-        ),
-        (
-            "attribute_type(n1, :bad)",
-            "Invalid attribute type name found; type: NUMBER, valid types: {S,SS,N,NS,B,BS,BOOL,NULL,L,M}",
-        ),
-        (
-            "attribute_type(n1, :n)",
-            "Incorrect operand type for operator or function; operator or function: attribute_type, operand type: N",
-        ),
-        (
-            "attribute_type(n1, size(txt))",
-            "Incorrect operand type for operator or function; operator or function: attribute_type, operand type: N",
-        ),
+        ("n1 = contains(a, :x)", "The function is not allowed to be used this way in an expression; function: contains"),
+        ("attribute_exists(:n)", "Operator or function requires a document path; operator or function: attribute_exists"),
+        ("contains(tags)", "Incorrect number of operands for operator or function; operator or function: contains, number of operands: 1"),
+        ("begins_with(txt, :n)", "Incorrect operand type for operator or function; operator or function: begins_with, operand type: N"),
+        ("n1 < :true", "Incorrect operand type for operator or function; operator or function: <, operand type: BOOL"),
+        ("attribute_type(n1, :bad)", "Invalid attribute type name found; type: NUMBER, valid types: {S,SS,N,NS,B,BS,BOOL,NULL,L,M}"),
+        ("attribute_type(n1, :n)", "Incorrect operand type for operator or function; operator or function: attribute_type, operand type: N"),
+        ("attribute_type(n1, size(txt))", "Incorrect operand type for operator or function; operator or function: attribute_type, operand type: N"),
         (
             "attribute_type(n1, txt)",
             "Incorrect operand type for operator or function; operator or function: attribute_type, operand type: {S,SS,N,NS,B,BS,BOOL,NULL,L,M,HD,DOUBLE,FLOAT,HDS,FS,DOUBLESET,DICT,DECIMAL,INT,DECIMALSET,INTSET}",
         ),
-        (
-            "begins_with(size(txt), :s)",
-            "Incorrect operand type for operator or function; operator or function: begins_with, operand type: N",
-        ),
-        (
-            "size(size(txt)) = :n",
-            "Incorrect operand type for operator or function; operator or function: size, operand type: N",
-        ),
-        (
-            "size(:true) = :n",
-            "Incorrect operand type for operator or function; operator or function: size, operand type: BOOL",
-        ),
-        (
-            "size(txt)",
-            "The function is not allowed to be used this way in an expression; function: size",
-        ),
-        (
-            "NOT size(txt)",
-            "The function is not allowed to be used this way in an expression; function: size",
-        ),
-        (
-            "attribute_exists(txt) = :true",
-            "The function is not allowed to be used this way in an expression; function: attribute_exists",
-        ),
-        (
-            "size(attribute_exists(txt)) = :n",
-            "The function is not allowed to be used this way in an expression; function: attribute_exists",
-        ),
-        (
-            "if_not_exists(txt, :s) = :s",
-            "The function is not allowed in a condition expression; function: if_not_exists",
-        ),
-        (
-            "attribute_exists(size(txt))",
-            "Operator or function requires a document path; operator or function: attribute_exists",
-        ),
+        ("begins_with(size(txt), :s)", "Incorrect operand type for operator or function; operator or function: begins_with, operand type: N"),
+        ("size(size(txt)) = :n", "Incorrect operand type for operator or function; operator or function: size, operand type: N"),
+        ("size(:true) = :n", "Incorrect operand type for operator or function; operator or function: size, operand type: BOOL"),
+        ("size(txt)", "The function is not allowed to be used this way in an expression; function: size"),
+        ("NOT size(txt)", "The function is not allowed to be used this way in an expression; function: size"),
+        ("attribute_exists(txt) = :true", "The function is not allowed to be used this way in an expression; function: attribute_exists"),
+        ("size(attribute_exists(txt)) = :n", "The function is not allowed to be used this way in an expression; function: attribute_exists"),
+        ("if_not_exists(txt, :s) = :s", "The function is not allowed in a condition expression; function: if_not_exists"),
+        ("attribute_exists(size(txt))", "Operator or function requires a document path; operator or function: attribute_exists"),
         ("SIZE(txt) = :n", "Invalid function name; function: SIZE"),
         ("((n1) = :n", "Syntax error; token: \"<EOF>\", near: \":n\""),
         ("((n1)) = :n", "The expression has redundant parentheses;"),
         // Of several errors, a reserved word comes first, then the first one in the text.
-        (
-            "foo(n1) AND name = :n",
-            "Attribute name is a reserved keyword; reserved keyword: name",
-        ),
-        (
-            "foo(#q)",
-            "An expression attribute name used in the document path is not defined; attribute name: #q",
-        ),
-        (
-            "n1 < :true AND foo(n1)",
-            "Incorrect operand type for operator or function; operator or function: <, operand type: BOOL",
-        ),
+        ("foo(n1) AND name = :n", "Attribute name is a reserved keyword; reserved keyword: name"),
+        ("foo(#q)", "An expression attribute name used in the document path is not defined; attribute name: #q"),
+        ("n1 < :true AND foo(n1)", "Incorrect operand type for operator or function; operator or function: <, operand type: BOOL"),
         (
             "n1 BETWEEN :six AND :one",
             "The BETWEEN operator requires upper bound to be greater than or equal to lower bound; lower bound operand: AttributeValue: {N:6}, upper bound operand: AttributeValue: {N:1}",
@@ -244,10 +176,7 @@ fn wrong_conditions() {
             "n1 BETWEEN :six AND :s",
             "The BETWEEN operator requires same data type for lower and upper bounds; lower bound operand: AttributeValue: {N:6}, upper bound operand: AttributeValue: {S:he}",
         ),
-        (
-            "n1 = n1",
-            "The first operand must be distinct from the remaining operands for this operator or function; operator: =, first operand: [n1]",
-        ),
+        ("n1 = n1", "The first operand must be distinct from the remaining operands for this operator or function; operator: =, first operand: [n1]"),
         ("((n1 = :n))", "The expression has redundant parentheses;"),
     ] {
         let error = parse_condition(ExpressionKind::Condition, text, &placeholders()).unwrap_err();
@@ -425,13 +354,11 @@ fn emptied_sets_leave_lists_as_removed_elements_do() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn wrong_updates() {
     let invalid = |why: &str| format!("Invalid UpdateExpression: {why}");
     for (text, why) in [
-        (
-            "SET n1 = :n SET fresh = :n",
-            invalid("The \"SET\" section can only be used once in an update expression;"),
-        ),
+        ("SET n1 = :n SET fresh = :n", invalid("The \"SET\" section can only be used once in an update expression;")),
         (
             "SET a.b = :n, a = :one",
             invalid(
@@ -462,30 +389,12 @@ fn wrong_updates() {
                 "Operator or function requires a document path; operator or function: if_not_exists",
             ),
         ),
-        (
-            "SET name = :n",
-            invalid("Attribute name is a reserved keyword; reserved keyword: name"),
-        ),
-        (
-            "SET a = b.Status",
-            invalid("Attribute name is a reserved keyword; reserved keyword: Status"),
-        ),
-        (
-            "SET a = foo(:q) REMOVE data",
-            invalid("Attribute name is a reserved keyword; reserved keyword: data"),
-        ),
-        (
-            "SET a = foo(b)",
-            invalid("Invalid function name; function: foo"),
-        ),
-        (
-            "SET a = foo(b) + :n",
-            invalid("Invalid function name; function: foo"),
-        ),
-        (
-            "SET a = IF_NOT_EXISTS(a, :n)",
-            invalid("Invalid function name; function: IF_NOT_EXISTS"),
-        ),
+        ("SET name = :n", invalid("Attribute name is a reserved keyword; reserved keyword: name")),
+        ("SET a = b.Status", invalid("Attribute name is a reserved keyword; reserved keyword: Status")),
+        ("SET a = foo(:q) REMOVE data", invalid("Attribute name is a reserved keyword; reserved keyword: data")),
+        ("SET a = foo(b)", invalid("Invalid function name; function: foo")),
+        ("SET a = foo(b) + :n", invalid("Invalid function name; function: foo")),
+        ("SET a = IF_NOT_EXISTS(a, :n)", invalid("Invalid function name; function: IF_NOT_EXISTS")),
         (
             "SET a = foo(:q)",
             invalid(
@@ -546,38 +455,14 @@ fn wrong_updates() {
                 "Incorrect operand type for operator or function; operator: DELETE, operand type: NUMBER, typeSet: ALLOWED_FOR_DELETE_OPERAND",
             ),
         ),
-        (
-            "SET a = size(b)",
-            invalid("The function is not allowed in an update expression; function: size"),
-        ),
-        (
-            "FROB a",
-            invalid("Syntax error; token: \"FROB\", near: \"FROB a\""),
-        ),
-        (
-            "SET a",
-            invalid("Syntax error; token: \"<EOF>\", near: \"a\""),
-        ),
-        (
-            "SET fresh = absent",
-            "The provided expression refers to an attribute that does not exist in the item".into(),
-        ),
-        (
-            "SET fresh = txt + :one",
-            "An operand in the update expression has an incorrect data type".into(),
-        ),
-        (
-            "ADD txt :one",
-            "An operand in the update expression has an incorrect data type".into(),
-        ),
-        (
-            "SET absent.a = :n",
-            "The document path provided in the update expression is invalid for update".into(),
-        ),
-        (
-            "SET n1[0] = :n",
-            "The document path provided in the update expression is invalid for update".into(),
-        ),
+        ("SET a = size(b)", invalid("The function is not allowed in an update expression; function: size")),
+        ("FROB a", invalid("Syntax error; token: \"FROB\", near: \"FROB a\"")),
+        ("SET a", invalid("Syntax error; token: \"<EOF>\", near: \"a\"")),
+        ("SET fresh = absent", "The provided expression refers to an attribute that does not exist in the item".into()),
+        ("SET fresh = txt + :one", "An operand in the update expression has an incorrect data type".into()),
+        ("ADD txt :one", "An operand in the update expression has an incorrect data type".into()),
+        ("SET absent.a = :n", "The document path provided in the update expression is invalid for update".into()),
+        ("SET n1[0] = :n", "The document path provided in the update expression is invalid for update".into()),
     ] {
         assert_eq!(updated(text), Err(why), "{text}");
     }

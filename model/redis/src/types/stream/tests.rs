@@ -287,20 +287,15 @@ fn ids_grow_whatever_the_clock_does() {
 
 /// The replies are those of Redis 8.6.
 #[test]
+#[rustfmt::skip]
 fn entries_are_removed_with_or_without_regard_to_groups() {
     let mut keyspace = Keyspace::new();
     compare(
         &mut keyspace,
         &[
-            (
-                "XDELEX s IDS 2 1-1",
-                "-ERR The `numids` parameter must match the number of arguments",
-            ),
+            ("XDELEX s IDS 2 1-1", "-ERR The `numids` parameter must match the number of arguments"),
             ("XDELEX s IDS 1 1-1 2-2", "-ERR syntax error"),
-            (
-                "XDELEX s IDS x 1-1",
-                "-ERR Number of IDs must be a positive integer",
-            ),
+            ("XDELEX s IDS x 1-1", "-ERR Number of IDs must be a positive integer"),
             ("XDELEX s IDS 1 x KEEPREF", "*1 :-1"),
             ("XDELEX s KEEPREF DELREF IDS 1 1-1", "-ERR syntax error"),
             ("XADD s 1-1 a b", "$3 1-1"),
@@ -311,25 +306,13 @@ fn entries_are_removed_with_or_without_regard_to_groups() {
             ("XADD s 6-1 a b", "$3 6-1"),
             ("XGROUP CREATE s g 0", "+OK"),
             ("XGROUP CREATE s h 0", "+OK"),
-            (
-                "XREADGROUP GROUP g c COUNT 1 STREAMS s >",
-                "*1 *2 $1 s *1 *2 $3 1-1 *2 $1 a $1 b",
-            ),
-            (
-                "XREADGROUP GROUP g c COUNT 3 STREAMS s >",
-                "*1 *2 $1 s *3 *2 $3 2-1 *2 $1 a $1 b *2 $3 3-1 *2 $1 a $1 b *2 $3 4-1 *2 $1 a $1 b",
-            ),
-            (
-                "XDELEX s IDS 1 x",
-                "-ERR Invalid stream ID specified as stream command argument",
-            ),
+            ("XREADGROUP GROUP g c COUNT 1 STREAMS s >", "*1 *2 $1 s *1 *2 $3 1-1 *2 $1 a $1 b"),
+            ("XREADGROUP GROUP g c COUNT 3 STREAMS s >", "*1 *2 $1 s *3 *2 $3 2-1 *2 $1 a $1 b *2 $3 3-1 *2 $1 a $1 b *2 $3 4-1 *2 $1 a $1 b"),
+            ("XDELEX s IDS 1 x", "-ERR Invalid stream ID specified as stream command argument"),
             ("XDELEX s ACKED IDS 2 1-1 9-9", "*2 :2 :2"),
             ("XACK s g 1-1", ":1"),
             ("XDELEX s ACKED IDS 1 1-1", "*1 :2"),
-            (
-                "XREADGROUP GROUP h c COUNT 3 STREAMS s >",
-                "*1 *2 $1 s *3 *2 $3 1-1 *2 $1 a $1 b *2 $3 2-1 *2 $1 a $1 b *2 $3 3-1 *2 $1 a $1 b",
-            ),
+            ("XREADGROUP GROUP h c COUNT 3 STREAMS s >", "*1 *2 $1 s *3 *2 $3 1-1 *2 $1 a $1 b *2 $3 2-1 *2 $1 a $1 b *2 $3 3-1 *2 $1 a $1 b"),
             ("XACK s h 1-1", ":1"),
             ("XDELEX s ACKED IDS 1 1-1", "*1 :1"),
             ("XDELEX s KEEPREF IDS 1 2-1", "*1 :1"),
@@ -340,19 +323,10 @@ fn entries_are_removed_with_or_without_regard_to_groups() {
             ("XACKDEL s nog IDS 1 4-1", "*1 :-1"),
             ("XACKDEL s g IDS 1 6-1", "*1 :-1"),
             ("XACKDEL s g ACKED IDS 1 4-1", "*1 :2"),
-            (
-                "XREADGROUP GROUP h c COUNT 3 STREAMS s >",
-                "*1 *2 $1 s *3 *2 $3 4-1 *2 $1 a $1 b *2 $3 5-1 *2 $1 a $1 b *2 $3 6-1 *2 $1 a $1 b",
-            ),
+            ("XREADGROUP GROUP h c COUNT 3 STREAMS s >", "*1 *2 $1 s *3 *2 $3 4-1 *2 $1 a $1 b *2 $3 5-1 *2 $1 a $1 b *2 $3 6-1 *2 $1 a $1 b"),
             ("XACKDEL s h ACKED IDS 2 4-1 5-1", "*2 :1 :2"),
-            (
-                "XRANGE s - +",
-                "*2 *2 $3 5-1 *2 $1 a $1 b *2 $3 6-1 *2 $1 a $1 b",
-            ),
-            (
-                "XREADGROUP GROUP g c STREAMS s >",
-                "*1 *2 $1 s *2 *2 $3 5-1 *2 $1 a $1 b *2 $3 6-1 *2 $1 a $1 b",
-            ),
+            ("XRANGE s - +", "*2 *2 $3 5-1 *2 $1 a $1 b *2 $3 6-1 *2 $1 a $1 b"),
+            ("XREADGROUP GROUP g c STREAMS s >", "*1 *2 $1 s *2 *2 $3 5-1 *2 $1 a $1 b *2 $3 6-1 *2 $1 a $1 b"),
             ("XACKDEL s g DELREF IDS 1 5-1", "*1 :1"),
             ("XPENDING s h", "*4 :1 $3 6-1 $3 6-1 *1 *2 $1 c $1 1"),
             ("XACKDEL s g IDS 1 6-1", "*1 :1"),
@@ -363,28 +337,16 @@ fn entries_are_removed_with_or_without_regard_to_groups() {
             ("XADD t 2-1 a b", "$3 2-1"),
             ("XADD t 3-1 a b", "$3 3-1"),
             ("XADD t 4-1 a b", "$3 4-1"),
-            (
-                "XADD t KEEPREF DELREF 9-1 a b",
-                "-ERR Invalid stream ID specified as stream command argument",
-            ),
+            ("XADD t KEEPREF DELREF 9-1 a b", "-ERR Invalid stream ID specified as stream command argument"),
             ("XADD t DELREF MAXLEN 4 5-1 a b", "$3 5-1"),
             ("XGROUP CREATE t g 0", "+OK"),
-            (
-                "XREADGROUP GROUP g c COUNT 1 STREAMS t >",
-                "*1 *2 $1 t *1 *2 $3 2-1 *2 $1 a $1 b",
-            ),
-            (
-                "XREADGROUP GROUP g c COUNT 2 STREAMS t >",
-                "*1 *2 $1 t *2 *2 $3 3-1 *2 $1 a $1 b *2 $3 4-1 *2 $1 a $1 b",
-            ),
+            ("XREADGROUP GROUP g c COUNT 1 STREAMS t >", "*1 *2 $1 t *1 *2 $3 2-1 *2 $1 a $1 b"),
+            ("XREADGROUP GROUP g c COUNT 2 STREAMS t >", "*1 *2 $1 t *2 *2 $3 3-1 *2 $1 a $1 b *2 $3 4-1 *2 $1 a $1 b"),
             ("XACK t g 3-1 4-1", ":2"),
             ("XTRIM t MAXLEN 0 KEEPREF ACKED", "-ERR syntax error"),
             ("XTRIM t MAXLEN 3 ACKED", ":1"),
             ("XTRIM t ACKED MAXLEN 0", ":1"),
-            (
-                "XRANGE t - +",
-                "*2 *2 $3 2-1 *2 $1 a $1 b *2 $3 5-1 *2 $1 a $1 b",
-            ),
+            ("XRANGE t - +", "*2 *2 $3 2-1 *2 $1 a $1 b *2 $3 5-1 *2 $1 a $1 b"),
             ("XTRIM t MINID 3-1 ACKED", ":0"),
             ("XTRIM t MINID 9-1 DELREF", ":2"),
             ("XPENDING t g", "*4 :0 $-1 $-1 *-1"),

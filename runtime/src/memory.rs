@@ -378,20 +378,6 @@ pub(super) fn give_back() {
     unsafe { mi_collect(true) }
 }
 
-/// Turns transparent huge pages off for this process and its children (prctl(2), `PR_SET_THP_DISABLE`).
-///
-/// The allocator asks for them. The kernel then fills up every 2 MiB of the heap in which one page is in use, and so
-/// undoes [`give_back`]: even an idle process grows, by up to 100 MiB a minute with the kernel's defaults.
-#[allow(unsafe_code)]
-pub fn disable_huge_pages() {
-    let (yes, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
-    // SAFETY: this operation takes no pointers.
-    if unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, yes, unused, unused, unused) } != 0 {
-        let error = std::io::Error::last_os_error();
-        tracing::warn!(%error, "can't disable transparent huge pages, so freed memory may stay resident");
-    }
-}
-
 /// Estimates the result of an evaluation during which the process has grown by `growth` bytes.
 ///
 /// A scan may only count or search, and what was made may be freed, so both count as far as the process has grown.
@@ -406,6 +392,25 @@ fn result_bytes(usage: EvaluationMemory, growth: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn freed_blocks_between_used_ones_go_back_to_the_system() {
+        rangekv_testing::in_own_process(|| {
+            let resident_pages = || -> u64 {
+                let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
+                statm.split(' ').nth(1).unwrap().parse().unwrap()
+            };
+            let mut blocks = vec![vec![1u8; 100_000]; 2_000];
+            let full = resident_pages();
+            // One block stays in every 2 MB.
+            let mut numbers = 0..;
+            blocks.retain(|_| numbers.next().unwrap() % 20 == 0);
+            give_back();
+            let left = resident_pages();
+            assert!(left < full / 2, "{left} of {full} pages are resident");
+            std::hint::black_box(blocks);
+        });
+    }
 
     #[test]
     fn a_result_is_estimated_by_what_the_evaluation_keeps() {

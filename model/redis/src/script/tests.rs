@@ -408,3 +408,13 @@ fn a_script_over_ranges_saves_up_no_steps() {
     (0..100).for_each(|_| replies.push(reply::int(1)));
     assert_eq!(script.go_on(&replies, false), ScriptProgress::IsSlow);
 }
+
+/// Scripts run on stacks of their own, which a parser that measures the thread's stack takes for exhausted.
+#[test]
+fn a_script_can_use_json_paths() {
+    let mut keyspace = Keyspace::new();
+    let script = "redis.call('JSON.SET', KEYS[1], '$', ARGV[1]) return redis.call('JSON.GET', KEYS[1], ARGV[2])";
+    let (document, path) = (r#"{"a":[1,2]}"#, "$.a[?(@ > 1)]");
+    let reply = eval(&mut keyspace, &["EVAL", script, "1", "k", document, path]);
+    assert_eq!(messages::unwrap(reply).expect("a reply").1, "$3\r\n[2]\r\n");
+}

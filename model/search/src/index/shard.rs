@@ -166,13 +166,15 @@ impl IndexShard {
                 RefreshStatus::Behind => be_slow(txn),
                 RefreshStatus::Unavailable => break,
             }
-            let state = state.as_ref()?;
-            let now = Some((state.unlisted.0.clone(), Reverse(state.journal.backlog())));
+            let shard = state.as_ref()?;
+            let now = Some((shard.unlisted.0.clone(), Reverse(shard.journal.backlog())));
             stalls += usize::from(now <= reached);
             reached = now;
             if stalls == STALLS_MAX {
-                return state.unfinished_version().map(Arc::new);
+                return shard.unfinished_version().map(Arc::new);
             }
+            // Or a merge would wait for the whole build.
+            MutexGuard::unlock_fair(state);
         }
         None
     }

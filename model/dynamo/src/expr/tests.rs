@@ -361,33 +361,23 @@ fn wrong_updates() {
         ("SET n1 = :n SET fresh = :n", invalid("The \"SET\" section can only be used once in an update expression;")),
         (
             "SET a.b = :n, a = :one",
-            invalid(
-                "Two document paths overlap with each other; must remove or rewrite one of these paths; path one: [a, b], path two: [a]",
-            ),
+            invalid("Two document paths overlap with each other; must remove or rewrite one of these paths; path one: [a, b], path two: [a]"),
         ),
         (
             "SET a.b = :n REMOVE a[1]",
-            invalid(
-                "Two document paths conflict with each other; must remove or rewrite one of these paths; path one: [a, b], path two: [a, [1]]",
-            ),
+            invalid("Two document paths conflict with each other; must remove or rewrite one of these paths; path one: [a, b], path two: [a, [1]]"),
         ),
         (
             "SET a = :s + :n",
-            invalid(
-                "Incorrect operand type for operator or function; operator or function: +, operand type: S",
-            ),
+            invalid("Incorrect operand type for operator or function; operator or function: +, operand type: S"),
         ),
         (
             "ADD a :s",
-            invalid(
-                "Incorrect operand type for operator or function; operator: ADD, operand type: STRING, typeSet: ALLOWED_FOR_ADD_OPERAND",
-            ),
+            invalid("Incorrect operand type for operator or function; operator: ADD, operand type: STRING, typeSet: ALLOWED_FOR_ADD_OPERAND"),
         ),
         (
             "SET a = if_not_exists(:n, :one)",
-            invalid(
-                "Operator or function requires a document path; operator or function: if_not_exists",
-            ),
+            invalid("Operator or function requires a document path; operator or function: if_not_exists"),
         ),
         ("SET name = :n", invalid("Attribute name is a reserved keyword; reserved keyword: name")),
         ("SET a = b.Status", invalid("Attribute name is a reserved keyword; reserved keyword: Status")),
@@ -397,63 +387,43 @@ fn wrong_updates() {
         ("SET a = IF_NOT_EXISTS(a, :n)", invalid("Invalid function name; function: IF_NOT_EXISTS")),
         (
             "SET a = foo(:q)",
-            invalid(
-                "An expression attribute value used in expression is not defined; attribute value: :q",
-            ),
+            invalid("An expression attribute value used in expression is not defined; attribute value: :q"),
         ),
         (
             "SET a = :n - :true",
-            invalid(
-                "Incorrect operand type for operator or function; operator or function: -, operand type: BOOL",
-            ),
+            invalid("Incorrect operand type for operator or function; operator or function: -, operand type: BOOL"),
         ),
         (
             "SET a = list_append(:s, :list)",
-            invalid(
-                "Incorrect operand type for operator or function; operator or function: list_append, operand type: S",
-            ),
+            invalid("Incorrect operand type for operator or function; operator or function: list_append, operand type: S"),
         ),
         (
             "SET a = list_append(:list)",
-            invalid(
-                "Incorrect number of operands for operator or function; operator or function: list_append, number of operands: 1",
-            ),
+            invalid("Incorrect number of operands for operator or function; operator or function: list_append, number of operands: 1"),
         ),
         (
             "SET a = list_append(list_append(a, :list), :list)",
-            invalid(
-                "The function is not allowed to be used this way in an expression; function: list_append",
-            ),
+            invalid("The function is not allowed to be used this way in an expression; function: list_append"),
         ),
         (
             "SET a = if_not_exists(a, list_append(a, :list))",
-            invalid(
-                "The function is not allowed to be used this way in an expression; function: list_append",
-            ),
+            invalid("The function is not allowed to be used this way in an expression; function: list_append"),
         ),
         (
             "SET a = list_append(a, :list) + :n",
-            invalid(
-                "The function is not allowed to be used this way in an expression; function: list_append",
-            ),
+            invalid("The function is not allowed to be used this way in an expression; function: list_append"),
         ),
         (
             "SET a = :n SET b = :q",
-            invalid(
-                "An expression attribute value used in expression is not defined; attribute value: :q",
-            ),
+            invalid("An expression attribute value used in expression is not defined; attribute value: :q"),
         ),
         (
             "SET a = :n, a.b = :n ADD c :s",
-            invalid(
-                "Incorrect operand type for operator or function; operator: ADD, operand type: STRING, typeSet: ALLOWED_FOR_ADD_OPERAND",
-            ),
+            invalid("Incorrect operand type for operator or function; operator: ADD, operand type: STRING, typeSet: ALLOWED_FOR_ADD_OPERAND"),
         ),
         (
             "DELETE a :n",
-            invalid(
-                "Incorrect operand type for operator or function; operator: DELETE, operand type: NUMBER, typeSet: ALLOWED_FOR_DELETE_OPERAND",
-            ),
+            invalid("Incorrect operand type for operator or function; operator: DELETE, operand type: NUMBER, typeSet: ALLOWED_FOR_DELETE_OPERAND"),
         ),
         ("SET a = size(b)", invalid("The function is not allowed in an update expression; function: size")),
         ("FROB a", invalid("Syntax error; token: \"FROB\", near: \"FROB a\"")),

@@ -35,7 +35,7 @@ NATIVE = {
     "cxx": [],
     "link-cplusplus": [],
     "usearch": [],
-    "libmimalloc-sys": [Library("mimalloc", "MIT", "libmimalloc-sys", ["mimalloc/LICENSE"])],
+    "libmimalloc-sys": [Library("mimalloc", "MIT", "libmimalloc-sys", ["c_src/mimalloc/v2/LICENSE"])],
     "librocksdb-sys": [
         Library("RocksDB, copyright Meta Platforms, Inc. and affiliates", "Apache-2.0 (chosen instead of GPL-2.0-only)",
                 "librocksdb-sys", ["rocksdb/LICENSE.Apache"]),

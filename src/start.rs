@@ -4,6 +4,7 @@ use super::process::ShutdownMode;
 use rangekv_cli::terminal::exit_code;
 use rangekv_router_redis::server::THREADS as REDIS_THREADS;
 use rangekv_runtime::log::{LogFormat, StdioLogFiles, log};
+use rangekv_runtime::memory::disable_huge_pages;
 use rangekv_runtime::options::{ENDS_WITH_PARENT, NodeOptions};
 use rangekv_runtime::snapshots::receive::THREADS as SNAPSHOT_THREADS;
 use rangekv_runtime::with_causes;
@@ -25,6 +26,7 @@ pub fn start(options: &NodeOptions, log_format: LogFormat, run: impl NodeRunner)
     end_with_panics_of_threads();
     keep_files_from_others();
     options.limit_memory();
+    disable_huge_pages();
     if std::env::var_os(ENDS_WITH_PARENT).is_some() {
         let signal = Some(rustix::process::Signal::TERM);
         if let Err(error) = rustix::process::set_parent_process_death_signal(signal) {

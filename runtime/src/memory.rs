@@ -378,6 +378,20 @@ pub(super) fn give_back() {
     unsafe { mi_collect(true) }
 }
 
+/// Turns transparent huge pages off for this process and its children (prctl(2), `PR_SET_THP_DISABLE`).
+///
+/// The allocator asks for them. The kernel then fills up every 2 MiB of the heap in which one page is in use, and so
+/// undoes [`give_back`]: even an idle process grows, by up to 100 MiB a minute with the kernel's defaults.
+#[allow(unsafe_code)]
+pub fn disable_huge_pages() {
+    let (yes, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
+    // SAFETY: this operation takes no pointers.
+    if unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, yes, unused, unused, unused) } != 0 {
+        let error = std::io::Error::last_os_error();
+        tracing::warn!(%error, "can't disable transparent huge pages, so freed memory may stay resident");
+    }
+}
+
 /// Estimates the result of an evaluation during which the process has grown by `growth` bytes.
 ///
 /// A scan may only count or search, and what was made may be freed, so both count as far as the process has grown.

@@ -2,20 +2,24 @@
 
 Resident memory also counts the free blocks that the allocator keeps for each thread, which hide a small leak or look like one.
 mimalloc has no cheap counter, so this module reads its bookkeeping through /proc/PID/mem. The process goes on meanwhile,
-so a count can be off by what changes during some milliseconds.
+so a count can be off by what changes during some milliseconds. The first block that another thread frees in a full page
+counts until the page's own thread allocates again.
 
-mimalloc divides its memory into aligned *areas*, and those into *slices*. A *page* is a run of slices with blocks of one size.
-An area begins with one descriptor for each slice. See `mi_page_t` in its types.h, and `MI_PAGE_META_ALIGNMENT` in its config.h.
+mimalloc divides its memory into aligned *segments*, and those into *slices*. A *page* is a run of slices with blocks of one size.
+A segment begins with one descriptor for each slice. See `mi_segment_t` and `mi_page_t` in its types.h.
 """
+import collections
 import pathlib
 import re
 import struct
 
-# The layouts are those of this version, on 64 bits.
-CRATE = 'name = "libmimalloc-sys"\nversion = "3.7.3"\n'
-AREA_BYTES, SLICES = 256 << 20, 4096
-# block_size, the low bits of xused, self, xthread_free
-PAGE = struct.Struct("=32xQH6xQ8xQ56x")
+# The layouts are those of mimalloc 2.3.2, which this crate contains, on 64 bits.
+CRATE = 'name = "libmimalloc-sys"\nversion = "0.1.49"\n'
+SEGMENT_BYTES, SLICES_MAX = 32 << 20, 512
+# cookie, slice_entries
+SEGMENT = struct.Struct("=224xQ40xQ8x")
+# slice_count, used, block_size, xthread_free
+PAGE = struct.Struct("=I28xH6xQ8xQ32x")
 
 
 def check_layout():
@@ -26,28 +30,34 @@ def check_layout():
 
 def allocated_bytes(pid):
     """Rounded up to the sizes of the blocks. Raises OSError if the process has ended, or may not be traced."""
+    # A segment's cookie is its address XOR a secret of the process. So the usual secret tells segments from other memory.
+    by_secret = collections.defaultdict(list)
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
-        return sum(area_bytes(memory, address) for address in aligned_addresses(pid))
+        for address in aligned_addresses(pid):
+            header = read(memory, address, SEGMENT.size + SLICES_MAX * PAGE.size)
+            cookie, slices = SEGMENT.unpack_from(header)
+            if cookie and 0 < slices <= SLICES_MAX:
+                by_secret[cookie ^ address].append(header[SEGMENT.size:SEGMENT.size + slices * PAGE.size])
+        return sum(segment_bytes(memory, descriptors) for descriptors in max(by_secret.values(), key=len, default=[]))
 
 
 def aligned_addresses(pid):
-    """Where areas may begin."""
+    """Where segments may begin."""
     maps = pathlib.Path(f"/proc/{pid}/maps").read_text()
     for start, end in re.findall(r"^(\w+)-(\w+) rw-p 0+ 00:00 0 *(?:\[anon:.*)?$", maps, re.M):
-        yield from range(-(-int(start, 16) // AREA_BYTES) * AREA_BYTES, int(end, 16), AREA_BYTES)
+        yield from range(-(-int(start, 16) // SEGMENT_BYTES) * SEGMENT_BYTES, int(end, 16), SEGMENT_BYTES)
 
 
-def area_bytes(memory, address):
-    total = 0
-    for index, (block_bytes, used, first, freed) in enumerate(PAGE.iter_unpack(read(memory, address, SLICES * PAGE.size))):
-        # Only the first descriptor of a page points to itself. That also tells an area from other memory.
-        if first != address + index * PAGE.size:
-            continue
-        # Blocks that other threads have freed count as used until the page's thread collects them. The lowest bit of their list is a flag.
-        freed &= ~1
+def segment_bytes(memory, descriptors):
+    total, offset = 0, 0
+    while offset < len(descriptors):
+        slices, used, block_bytes, freed = PAGE.unpack_from(descriptors, offset)
+        # Blocks that other threads have freed count as used until the page's thread collects them. Two bits of their list are flags.
+        freed &= ~3
         while freed and used:
             used, freed = used - 1, int.from_bytes(read(memory, freed, 8), "little")
         total += used * block_bytes
+        offset += max(slices, 1) * PAGE.size
     return total
 
 

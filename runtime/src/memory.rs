@@ -410,18 +410,15 @@ mod tests {
     #[test]
     fn freed_blocks_between_used_ones_go_back_to_the_system() {
         rangekv_testing::in_own_process(|| {
-            let resident_pages = || -> u64 {
-                let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
-                statm.split(' ').nth(1).unwrap().parse().unwrap()
-            };
+            let resident_bytes = || procfs::memory().unwrap().resident_bytes;
             let mut blocks = vec![vec![1u8; 100_000]; 2_000];
-            let full = resident_pages();
+            let full = resident_bytes();
             // One block stays in every 2 MB.
             let mut numbers = 0..;
             blocks.retain(|_| numbers.next().unwrap() % 20 == 0);
             give_back();
-            let left = resident_pages();
-            assert!(left < full / 2, "{left} of {full} pages are resident");
+            let left = resident_bytes();
+            assert!(left < full / 2, "{left} of {full} bytes are resident");
             std::hint::black_box(blocks);
         });
     }

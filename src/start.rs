@@ -50,9 +50,6 @@ fn keep_files_from_others() {
 fn end_with_panics_of_threads() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if rangekv_model::meter::is_tolerated() {
-            return;
-        }
         rangekv_runtime::log::flush();
         report(panic);
         match std::thread::current().name() {

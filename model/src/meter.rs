@@ -32,7 +32,6 @@ thread_local! {
     static DEADLINE_NS: Cell<Option<u64>> = const { Cell::new(None) };
     /// The steps that the innermost [`contained`] has left.
     static QUOTA: Cell<Option<u64>> = const { Cell::new(None) };
-    static IS_TOLERATED: Cell<bool> = const { Cell::new(false) };
     static PANICS: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -100,21 +99,6 @@ pub fn contained<T>(quota: u64, work: impl FnOnce() -> T) -> Result<T, String> {
         }
         Err(other) => resume_unwind(other),
     })
-}
-
-/// Calls a library that is known to panic on some inputs; `None` if it does. The call must not be metered.
-///
-/// Such a panic is neither [counted](panics) nor logged: ordinary data would fill the log, and appear in it.
-pub fn tolerated<T>(call: impl FnOnce() -> T) -> Option<T> {
-    let outer = IS_TOLERATED.replace(true);
-    let ended = catch_unwind(AssertUnwindSafe(call));
-    IS_TOLERATED.set(outer);
-    ended.ok()
-}
-
-/// Whether a panic of this thread would now be [`tolerated`].
-pub fn is_tolerated() -> bool {
-    IS_TOLERATED.get()
 }
 
 /// Ends the [`contained`] work with an error.

@@ -104,12 +104,9 @@ fn prepare_process() {
         NOW_NS.set(NOW_NS.get().map(|now_ns| now_ns + TICK_NS));
         NOW_NS.get().unwrap_or(0)
     });
-    // libFuzzer's hook aborts at any panic, also at the stemmer's, which search expects and does not count.
+    // libFuzzer's hook aborts at any panic, also at one that search contains.
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if meter::is_tolerated() {
-            return;
-        }
         if meter::is_contained() {
             CONTAINED_PANIC.set(Some(panic.to_string()));
             return;

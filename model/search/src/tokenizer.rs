@@ -2,7 +2,6 @@
 
 use crate::args::{Result, quoted, upper};
 use crate::guard;
-use rangekv_model::meter;
 use rust_stemmers::{Algorithm, Stemmer};
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -64,14 +63,13 @@ impl Language {
         LANGUAGES[self.0].0
     }
 
-    /// `word` is in lower case. The Greek stemmer panics on some words, which are then their own stems.
+    /// `word` is in lower case.
     pub fn stem(self, word: &[u8]) -> Cow<'_, [u8]> {
         match std::str::from_utf8(word) {
             Ok(text) if (STEMMED_BYTES_MIN..100).contains(&text.len()) => {
-                match meter::tolerated(|| Stemmer::create(LANGUAGES[self.0].1).stem(text)) {
-                    Some(Cow::Borrowed(stem)) => stem.as_bytes().into(),
-                    Some(Cow::Owned(stem)) => stem.into_bytes().into(),
-                    None => word.into(),
+                match Stemmer::create(LANGUAGES[self.0].1).stem(text) {
+                    Cow::Borrowed(stem) => stem.as_bytes().into(),
+                    Cow::Owned(stem) => stem.into_bytes().into(),
                 }
             }
             _ => word.into(),

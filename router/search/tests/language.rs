@@ -128,14 +128,16 @@ fn a_phrase_stays_within_one_value_of_an_array() {
     );
 }
 
+/// Before version 1.3, rust-stemmers panicked on this word.
 #[test]
-fn a_word_that_breaks_its_stemmer_is_its_own_stem() {
+fn a_greek_word_is_found_by_its_stem() {
     check(
         &cluster(),
         "
         FT.CREATE el LANGUAGE greek SCHEMA t TEXT → OK
         HSET k t αντίθετε → 1
         FT.SEARCH el αντίθετε NOCONTENT → [1 k]
+        FT.SEARCH el αντίθετος NOCONTENT → [1 k]
     ",
     );
 }

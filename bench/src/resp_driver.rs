@@ -96,6 +96,8 @@ enum SocketState {
 struct InFlightRequest {
     op: Op,
     replies_left: usize,
+    /// The first error among the replies so far. It fails the request, whatever the later commands answer.
+    error: Option<Box<[u8]>>,
     request: AdmittedRequest,
     sent_at: u64,
 }
@@ -239,6 +241,7 @@ impl RespEventLoop {
         connection.in_flight.push_back(InFlightRequest {
             op: drawn.op,
             replies_left: self.driver.requests.replies,
+            error: None,
             request,
             sent_at,
         });
@@ -344,6 +347,9 @@ impl RespEventLoop {
         let on_reply = |reply: RespReplyKind<'_>| match in_flight.pop_front() {
             Some(mut sent) if sent.replies_left > 1 => {
                 sent.replies_left -= 1;
+                if let RespReplyKind::Error(text) = reply {
+                    sent.error.get_or_insert_with(|| text.into());
+                }
                 in_flight.push_front(sent);
             }
             Some(sent) => {
@@ -483,7 +489,7 @@ fn record(tally: &mut BenchResults, sent: &InFlightRequest, reply: RespReplyKind
     if !sent.request.measured {
         return;
     }
-    match reply {
+    match sent.error.as_deref().map_or(reply, RespReplyKind::Error) {
         RespReplyKind::Value | RespReplyKind::Null => {
             tally.nulls += u64::from(reply == RespReplyKind::Null);
             tally.succeeded(sent.op, sent.request.due_at, now);
@@ -652,6 +658,32 @@ mod tests {
             );
             assert!((98..=102).contains(&tally.nulls), "{}", tally.nulls);
         }
+    }
+
+    #[test]
+    fn a_request_of_several_commands_fails_with_its_first_error() {
+        const REPLIES: [[&[u8]; 3]; 4] = [
+            [b"$-1\r\n", b"+\r\n", b"+\r\n"],
+            [b"-FIRST\r\n", b"+\r\n", b"$-1\r\n"],
+            [b"+\r\n", b"-MIDDLE\r\n", b"-LAST\r\n"],
+            [b"+\r\n", b"+\r\n", b"-LAST\r\n"],
+        ];
+        let words = ["GET key:__key__"; 3].join(" ; ");
+        let args = BenchArgs::parse(&format!("-d 0 -- {words}")).unwrap();
+        let driver = RespDriver {
+            database: 0,
+            endpoints: vec![serve(|n| Some(REPLIES[n / 3 % 4][n % 3]))],
+            owners: None,
+            requests: RequestGenerator::new(&args, 0, 1),
+            pace: RequestPacer::new(Duration::ZERO, StopCondition::Requests(8), None),
+            open_loop: false,
+            pipeline: 2,
+            timeout: Duration::from_secs(60),
+        };
+        let tally = driver.connect().unwrap().run(Instant::now()).unwrap();
+        let errors = Vec::from_iter(tally.errors.iter().map(|it| (it.0.as_str(), it.1.count)));
+        assert_eq!(errors, [("FIRST", 2), ("LAST", 2), ("MIDDLE", 2)]);
+        assert_eq!((tally.succeeded_total(), tally.nulls), (2, 0));
     }
 
     #[test]

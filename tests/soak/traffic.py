@@ -23,9 +23,9 @@ BENCH_OUTCOMES = {"CONNECT": Refused, "CONNECTION": Ambiguous, "TIMEOUT": Ambigu
 
 
 class Traffic(Workload):
-    """`flags` are those of `rangekv bench`."""
+    """`flags` are those of `rangekv bench`. Without `is_atomic`, a request may take effect although one of its commands is refused."""
 
-    share, clients = None, 20
+    share, clients, is_atomic = None, 20, True
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
@@ -55,7 +55,7 @@ class Traffic(Workload):
             self.client.errors[kind] += error["count"]
             if not (outcome := BENCH_OUTCOMES.get(kind.upper()) or self.client.outcome(kind, error["example"])):
                 raise Failure(f"{error['count']} requests have got {kind}: {error['example']}")
-            if outcome is Ambiguous:
+            if outcome is Ambiguous or not self.is_atomic:
                 self.unknown += error["count"]
 
     def expect_counted(self, what, count):
@@ -119,7 +119,7 @@ class Jobs(Traffic):
 class Leaderboard(Traffic):
     """Each request gives a player a point, and reads the player's rank and the top ten."""
 
-    database = 4
+    database, is_atomic = 4, False
     flags = "--keys 5000 -- ZREVRANGE board 0 9 WITHSCORES ; ZREVRANK board player:__key__ ; ZINCRBY board 1 player:__key__"
 
     def check(self):

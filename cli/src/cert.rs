@@ -21,7 +21,8 @@ Examples:
 Roles:
   reader    sees the state of the cluster, and no values
   kv        reads and writes all keys over HTTP
-  operator  does both, and changes the cluster
+  backup    reads all data and all secrets, for backups and exports
+  operator  does all of that, and changes the cluster
   client    has no rights; for --require-client-certificates";
 
 /// Makes certificates and tokens.

@@ -543,7 +543,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
     in_range("restore-asking", -4, GROW.and(CommandFlags::DANGEROUS), one(STORES), dump::restore,
         (Generic, "3.0.0", "As RESTORE, for nodes of a Redis Cluster.")),
     in_router("role", 1, ANYTIME_FAST.and(CommandFlags::NOSCRIPT).and(CommandFlags::DANGEROUS).and(CommandFlags::OF_ADMIN), NONE, RouterAction::Server(ServerCommand::Role),
-        (Server, "2.8.12", "Answers master: every node takes writes.")),
+        (Server, "2.8.12", "Tells whether the sentinels name this node as a master.")),
     in_range("rpop", -2, WRITE_FAST, one(TAKES), |c| list::pop(c, Right),
         (List, "1.0.0", "Removes elements from the end of a list.")),
     in_range("rpoplpush", 3, GROW,

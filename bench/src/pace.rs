@@ -52,7 +52,7 @@ impl RequestPacer {
 
     /// The next request, if it is due at `now`.
     pub fn admit(&mut self, now: u64) -> Option<AdmittedRequest> {
-        let due_at = self.next_due_at().unwrap_or(now);
+        let due_at = self.scheduled_at().unwrap_or(now);
         if due_at > now || self.is_over(due_at) {
             return None;
         }
@@ -70,8 +70,13 @@ impl RequestPacer {
         }
     }
 
-    /// Open loop: the time at which the next request is due.
+    /// Open loop: the time at which the next request is due. `None` after the last request, so that
+    /// a driver sleeps while it waits for the last replies.
     pub fn next_due_at(&self) -> Option<u64> {
+        self.scheduled_at().filter(|due_at| !self.is_over(*due_at))
+    }
+
+    fn scheduled_at(&self) -> Option<u64> {
         self.interval
             .map(|interval| (self.admitted as f64 * interval) as u64)
     }
@@ -133,6 +138,18 @@ mod tests {
         );
         assert_eq!(admitted(&mut pace, 5 * SECOND).len(), 1_000);
         assert!(pace.is_over(SECOND));
+    }
+
+    #[test]
+    fn nothing_is_due_after_the_last_request() {
+        let one_second = StopCondition::After(Duration::from_secs(1));
+        for stop in [one_second, StopCondition::Requests(10)] {
+            let mut pace = RequestPacer::new(Duration::ZERO, stop, Some(10.0));
+            assert_eq!(admitted(&mut pace, SECOND * 8 / 10).len(), 9);
+            assert_eq!(pace.next_due_at(), Some(SECOND * 9 / 10));
+            assert_eq!(admitted(&mut pace, 5 * SECOND).len(), 1);
+            assert_eq!(pace.next_due_at(), None, "{stop:?}");
+        }
     }
 
     #[test]

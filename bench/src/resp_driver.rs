@@ -479,9 +479,7 @@ impl RespEventLoop {
             }
             return true;
         }
-        let times = pace.next_due_at().zip(pace.ends_at());
-        let backlog = times.is_some_and(|(due_at, ends_at)| due_at < ends_at);
-        !backlog && self.connections.iter().all(|it| it.in_flight.is_empty())
+        pace.next_due_at().is_none() && self.connections.iter().all(|it| it.in_flight.is_empty())
     }
 }
 

@@ -118,9 +118,6 @@ impl TaskDriverState {
                 return Some(request);
             }
             let due_at = self.pace.borrow().next_due_at()?;
-            if self.pace.borrow().is_over(due_at) {
-                return None;
-            }
             tokio::time::sleep(Duration::from_nanos(due_at.saturating_sub(now))).await;
         }
     }

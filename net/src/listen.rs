@@ -4,13 +4,15 @@ use super::port_owner::{PortHolder, holder};
 use anyhow::Context;
 use socket2::{Domain, Socket, Type};
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
 /// The system may have given our port to a connection, as it does with ports above 32768. Such connections
 /// mostly end soon, and the system may keep the port for a minute more.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(90);
+/// A holder that can't be found has most likely just gone.
+const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Connections that the kernel holds until they are accepted. Beyond tokio's 128, a client would try again a second later.
 pub(crate) const BACKLOG: i32 = 1024;
@@ -28,15 +30,17 @@ pub async fn bind(what: &str, flag: &str, listen: &ListenAddress) -> anyhow::Res
             }
             Err(error) => error,
         };
-        let port = address
-            .rsplit_once(':')
-            .and_then(|(_, port)| port.parse().ok());
-        let holder = port
+        // A host's name may stand for any address.
+        let ip = address.parse().map(|it: SocketAddr| it.ip().to_canonical());
+        let holder = split(address)
             .filter(|_| error.kind() == ErrorKind::AddrInUse)
-            .map(holder);
-        if matches!(holder, Some(PortHolder::Connection(_)))
-            && began.elapsed() < CONNECTION_WAIT_MAX
-        {
+            .map(|(_, port)| holder(ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port));
+        let wait_max = match holder {
+            Some(PortHolder::Connection(_)) => CONNECTION_WAIT_MAX,
+            Some(PortHolder::Unknown) => UNKNOWN_WAIT_MAX,
+            Some(PortHolder::Listener(_)) | None => Duration::ZERO,
+        };
+        if began.elapsed() < wait_max {
             if !std::mem::replace(&mut told, true) {
                 let holder = holder.map(|holder| holder.to_string());
                 tracing::warn!(
@@ -146,6 +150,9 @@ mod tests {
             "{refused}"
         );
         let taken = listen(client.local_addr().unwrap());
+        // A listener at another address does not hold the port.
+        let port = client.local_addr().unwrap().port();
+        let _elsewhere = std::net::TcpListener::bind(("127.255.255.254", port)).unwrap();
         let waiting = tokio::spawn(async move { bind("gRPC", "--address", &taken).await });
         tokio::time::sleep(PAUSE * 2).await;
         assert!(!waiting.is_finished());
@@ -170,6 +177,20 @@ mod tests {
         let waiting = tokio::spawn(async move { bind("gRPC", "--address", &taken).await });
         tokio::time::sleep(PAUSE * 3).await;
         assert!(!waiting.is_finished());
+    }
+
+    #[tokio::test]
+    async fn a_holder_that_is_not_in_the_tables_is_waited_for() {
+        // The tables leave out a socket that is only bound.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 255, 255, 253], 0).into()).unwrap();
+        let taken = ListenAddress {
+            bind: socket.local_addr().unwrap().to_string(),
+            advertise: None,
+        };
+        let release = async move { drop(socket) };
+        let (bound, ()) = tokio::join!(biased; bind("gRPC", "--address", &taken), release);
+        bound.unwrap();
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Finds out who has a port that can't be listened on (proc(5), `/proc/net/tcp`).
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::{fmt, fs};
 
 /// The state of a socket that listens, in `/proc/net/tcp`.
@@ -8,10 +9,12 @@ const LISTEN: &str = "0A";
 /// The kind of socket that occupies a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PortHolder {
-    /// Another program listens on it, or nobody can say. It has to be told to stop.
+    /// Another program listens on it. It has to be told to stop.
     Listener(Option<PortOwnerProcess>),
     /// A connection to elsewhere was given the port. It ends by itself.
     Connection(Option<PortOwnerProcess>),
+    /// The tables show no socket. It may have just been closed, and a read of a changing table can miss one.
+    Unknown,
 }
 
 /// A process that may be seen from here.
@@ -26,6 +29,7 @@ impl fmt::Display for PortHolder {
         let (process, what) = match self {
             PortHolder::Listener(process) => (process, "listens on it"),
             PortHolder::Connection(process) => (process, "has a connection from it"),
+            PortHolder::Unknown => (&None, "has it"),
         };
         match process {
             Some(PortOwnerProcess { pid, name }) => write!(f, "process {pid} ({name}) {what}"),
@@ -37,19 +41,22 @@ impl fmt::Display for PortHolder {
     }
 }
 
-/// Finds the holder of `port`.
-pub fn holder(port: u16) -> PortHolder {
+/// Finds the holder of `port` at `ip`. With an unspecified `ip`, the sockets of all addresses count.
+pub fn holder(ip: IpAddr, port: u16) -> PortHolder {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|file| fs::read_to_string(file).ok());
-    let sockets = Vec::from_iter(tables.iter().flatten().flat_map(|it| sockets(it, port)));
+    let all = tables.iter().flatten().flat_map(|it| sockets(it, port));
+    let overlaps = |other: IpAddr| other == ip || other.is_unspecified() || ip.is_unspecified();
+    let sockets = Vec::from_iter(all.filter(|it| overlaps(it.ip)));
     match sockets.iter().find(|s| s.listens).or(sockets.first()) {
         Some(socket) if !socket.listens => PortHolder::Connection(process(socket.inode)),
         Some(socket) => PortHolder::Listener(process(socket.inode)),
-        None => PortHolder::Listener(None),
+        None => PortHolder::Unknown,
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct ProcNetSocket {
+    ip: IpAddr,
     listens: bool,
     inode: u64,
 }
@@ -59,11 +66,22 @@ struct ProcNetSocket {
 fn sockets(table: &str, port: u16) -> impl Iterator<Item = ProcNetSocket> {
     table.lines().skip(1).filter_map(move |line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let (_, local) = fields.get(1)?.rsplit_once(':')?;
+        let (ip, local) = fields.get(1)?.rsplit_once(':')?;
         let inode = fields.get(9)?.parse().ok()?;
         let listens = *fields.get(3)? == LISTEN;
-        (u16::from_str_radix(local, 16) == Ok(port)).then_some(ProcNetSocket { listens, inode })
+        let ip = parse_ip(ip)?;
+        (u16::from_str_radix(local, 16) == Ok(port)).then_some(ProcNetSocket { ip, listens, inode })
     })
+}
+
+/// The kernel prints an address as one or four hexadecimal words, each in the machine's byte order.
+fn parse_ip(hex: &str) -> Option<IpAddr> {
+    let word = |n: usize| u32::from_str_radix(hex.get(8 * n..8 * n + 8)?, 16).ok();
+    if hex.len() == 8 {
+        return Some(Ipv4Addr::from(word(0)?.to_ne_bytes()).into());
+    }
+    let words = [word(0)?, word(1)?, word(2)?, word(3)?].map(u32::to_ne_bytes);
+    Some(Ipv6Addr::from_octets(words.as_flattened().try_into().ok()?).to_canonical())
 }
 
 /// Which process has a socket open. Only root sees those of other users.
@@ -101,7 +119,7 @@ mod tests {
                 .to_string()
                 .starts_with(&format!("process {} ", std::process::id()))
         };
-        let holds = holder(port);
+        let holds = holder(Ipv4Addr::LOCALHOST.into(), port);
         assert!(
             matches!(holds, PortHolder::Listener(Some(_))) && own(&holds),
             "{holds}"
@@ -110,11 +128,24 @@ mod tests {
         let client = tokio::net::TcpSocket::new_v4().unwrap();
         client.bind(([0, 0, 0, 0], 0).into()).unwrap();
         let client = client.connect(([127, 0, 0, 1], port).into()).await.unwrap();
-        let holds = holder(client.local_addr().unwrap().port());
+        let holds = holder(
+            Ipv4Addr::UNSPECIFIED.into(),
+            client.local_addr().unwrap().port(),
+        );
         assert!(
             matches!(holds, PortHolder::Connection(Some(_))) && own(&holds),
             "{holds}"
         );
+    }
+
+    #[test]
+    fn addresses_of_ipv6_are_parsed() {
+        for (hex, ip) in [
+            ("00000000000000000000000001000000", "::1"),
+            ("0000000000000000FFFF00000200007F", "127.0.0.2"),
+        ] {
+            assert_eq!(parse_ip(hex), Some(ip.parse().unwrap()));
+        }
     }
 
     #[test]
@@ -127,6 +158,7 @@ mod tests {
         assert_eq!(
             found,
             [0, 4711].map(|inode| ProcNetSocket {
+                ip: Ipv4Addr::LOCALHOST.into(),
                 listens: false,
                 inode
             })

@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 /// The system may have given our port to a connection, as it does with ports above 32768. Such connections
 /// mostly end soon, and the system may keep the port for a minute more.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(90);
-/// A holder that can't be found has most likely just gone.
+/// A holder that can't be found has most likely just gone. Counts from the last sight of a connection, or else from the first attempt.
 const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Connections that the kernel holds until they are accepted. Beyond tokio's 128, a client would try again a second later.
@@ -21,7 +21,7 @@ pub(crate) const BACKLOG: i32 = 1024;
 /// change.
 pub async fn bind(what: &str, flag: &str, listen: &ListenAddress) -> anyhow::Result<TcpListener> {
     let (address, began) = (&listen.bind, Instant::now());
-    let mut told = false;
+    let (mut told, mut last_seen) = (false, began);
     loop {
         let error = match TcpListener::bind(address).await {
             Ok(listener) => {
@@ -35,12 +35,15 @@ pub async fn bind(what: &str, flag: &str, listen: &ListenAddress) -> anyhow::Res
         let holder = split(address)
             .filter(|_| error.kind() == ErrorKind::AddrInUse)
             .map(|(_, port)| holder(ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port));
-        let wait_max = match holder {
-            Some(PortHolder::Connection(_)) => CONNECTION_WAIT_MAX,
-            Some(PortHolder::Unknown) => UNKNOWN_WAIT_MAX,
-            Some(PortHolder::Listener(_)) | None => Duration::ZERO,
+        let may_wait = match holder {
+            Some(PortHolder::Connection(_)) => {
+                last_seen = Instant::now();
+                began.elapsed() < CONNECTION_WAIT_MAX
+            }
+            Some(PortHolder::Unknown) => last_seen.elapsed() < UNKNOWN_WAIT_MAX,
+            Some(PortHolder::Listener(_)) | None => false,
         };
-        if began.elapsed() < wait_max {
+        if may_wait {
             if !std::mem::replace(&mut told, true) {
                 let holder = holder.map(|holder| holder.to_string());
                 tracing::warn!(
@@ -104,10 +107,7 @@ impl ListenAddress {
             None => (address.as_str(), port),
         };
         let any = matches!(host, "" | "0.0.0.0" | "[::]" | "::");
-        let own = any
-            || host == "localhost"
-            || host.starts_with("127.")
-            || matches!(host, "[::1]" | "::1");
+        let own = any || host.starts_with("127.") || matches!(host, "localhost" | "[::1]" | "::1");
         match (own, any) {
             (true, _) if remote => Err(UnreachableAddress(format!("{host}:{port}"))),
             (_, true) => Ok(format!("127.0.0.1:{port}")),
@@ -127,6 +127,13 @@ fn split(address: &str) -> Option<(&str, u16)> {
 mod tests {
     use super::*;
 
+    fn listen(address: SocketAddr) -> ListenAddress {
+        ListenAddress {
+            bind: address.to_string(),
+            advertise: None,
+        }
+    }
+
     #[tokio::test]
     async fn a_port_of_a_connection_is_waited_for_and_one_of_a_listener_is_not() {
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -134,16 +141,8 @@ mod tests {
         let client = tokio::net::TcpSocket::new_v4().unwrap();
         client.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let client = client.connect(server.local_addr().unwrap()).await.unwrap();
-        let listen = |address: std::net::SocketAddr| ListenAddress {
-            bind: address.to_string(),
-            advertise: None,
-        };
-        let refused = bind(
-            "Redis",
-            "--redis-address",
-            &listen(server.local_addr().unwrap()),
-        )
-        .await;
+        let listened_on = listen(server.local_addr().unwrap());
+        let refused = bind("Redis", "--redis-address", &listened_on).await;
         let refused = refused.unwrap_err().to_string();
         assert!(
             refused.contains("listens on it. Choose another with --redis-address"),
@@ -166,10 +165,7 @@ mod tests {
     async fn a_port_of_a_connection_that_has_ended_is_waited_for() {
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let client = std::net::TcpStream::connect(server.local_addr().unwrap()).unwrap();
-        let taken = ListenAddress {
-            bind: client.local_addr().unwrap().to_string(),
-            advertise: None,
-        };
+        let taken = listen(client.local_addr().unwrap());
         let (accepted, _) = server.accept().unwrap();
         // This end hangs up first.
         drop(client);
@@ -181,16 +177,28 @@ mod tests {
 
     #[tokio::test]
     async fn a_holder_that_is_not_in_the_tables_is_waited_for() {
-        // The tables leave out a socket that is only bound.
-        let socket = tokio::net::TcpSocket::new_v4().unwrap();
-        socket.bind(([127, 255, 255, 253], 0).into()).unwrap();
-        let taken = ListenAddress {
-            bind: socket.local_addr().unwrap().to_string(),
-            advertise: None,
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let bound_to = |address| {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.set_reuseport(true).unwrap();
+            socket.bind(address).map(|()| socket).unwrap()
         };
-        let release = async move { drop(socket) };
-        let (bound, ()) = tokio::join!(biased; bind("gRPC", "--address", &taken), release);
-        bound.unwrap();
+        // A connection shares the port at first, and is in the tables. They leave out a socket that is only bound.
+        for connected_for in [Duration::ZERO, UNKNOWN_WAIT_MAX] {
+            let socket = bound_to(([127, 255, 255, 253], 0).into());
+            let address = socket.local_addr().unwrap();
+            let connection = bound_to(address).connect(server.local_addr().unwrap());
+            let (connection, taken) = (connection.await.unwrap(), listen(address));
+            connection.set_zero_linger().unwrap();
+            let release = async move {
+                tokio::time::sleep(connected_for).await;
+                drop(connection);
+                tokio::time::sleep(PAUSE * 2).await;
+                drop(socket);
+            };
+            let ((), bound) = tokio::join!(biased; release, bind("gRPC", "--address", &taken));
+            bound.unwrap();
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //!   have voted, and this one does not have its votes.
 
 use super::address_book::{AddressBook, AddressBookEntry};
+use super::replacement::ReplacementRecord;
 use super::witness::DataDirCloneGuard;
 use crate::identity::{DataDir, DataDirError, DataDirVersions, FORMAT, Identity, wiped};
 use crate::world::DataDirFiles;
@@ -54,6 +55,8 @@ pub struct Membership {
     pub supports: ClusterVersion,
     /// Of the data directory.
     pub incarnation: u64,
+    /// The incarnation of the damaged store that this one replaces.
+    replaces: Option<u64>,
     /// The name that the administrator has given this store, if any.
     pub(super) asked_name: Option<String>,
     default_name: String,
@@ -84,10 +87,13 @@ impl Membership {
         addresses: StoreAddresses,
         book: Arc<AddressBook>,
     ) -> Arc<Self> {
+        // A record that can't be read has ended the start already.
+        let replacement = ReplacementRecord::read(&*data.files).ok().flatten();
         Arc::new(Membership {
             files: data.files.clone(),
             supports: data.supports,
             incarnation: data.incarnation(),
+            replaces: replacement.map(|it| it.old.incarnation),
             taken: watch::Sender::new(data.identity().cloned()),
             data: Mutex::new(data),
             asked_name,
@@ -171,6 +177,8 @@ impl Membership {
             return;
         }
         match self.identity() {
+            // The caller has not yet heard of the removal.
+            None if self.replaces == Some(greeting.to_incarnation) => {}
             None => self.warn(wiped(&self.name(), greeting.to)),
             Some(me) if me.cluster == greeting.cluster => {}
             Some(_) => _ = self.foreign_call.send_replace(Some(*greeting)),
@@ -402,6 +410,25 @@ mod tests {
         let why = refusal(ClusterVersion::CURRENT.0 + 1);
         assert!(why.ends_with("a newer version of rangekv"), "{why}");
         assert!(membership.identity().is_none());
+    }
+
+    #[test]
+    fn a_call_for_the_store_that_it_replaces_is_no_sign_of_a_wipe() {
+        let dir = tempfile::tempdir().unwrap();
+        let old = r#"{"cluster": 7, "store": 2, "name": "n2", "incarnation": 5}"#;
+        let record = ReplacementRecord {
+            old: serde_json::from_str(old).unwrap(),
+            contacts: vec![],
+            is_removed: true,
+        };
+        let files = membership(dir.path(), "n2").files.clone();
+        crate::identity::atomic_file::write(&*files, "replacement", FORMAT, &record).unwrap();
+        drop(files);
+        let successor = membership(dir.path(), "n2");
+        for (incarnation, is_wiped) in [(5, false), (6, true)] {
+            successor.was_called(&record.old.greeting(StoreId(2), incarnation));
+            assert_eq!(successor.notice().is_some(), is_wiped);
+        }
     }
 
     #[test]

@@ -599,33 +599,14 @@ mod tests {
         BenchArgs::parse(&flags).unwrap()
     }
 
-    /// Runs with a timeout that no request reaches, even on a busy machine.
-    fn run(
+    /// A driver of two connections, with a timeout that no request reaches, even on a busy machine.
+    fn driver(
         endpoint: SocketAddr,
         pipeline: usize,
         stop: StopCondition,
         rate: Option<f64>,
-    ) -> BenchResults {
-        run_with_timeout(endpoint, pipeline, stop, rate, Duration::from_secs(60))
-    }
-
-    /// Runs against a server that does not reply.
-    fn run_into_timeouts(
-        endpoint: SocketAddr,
-        stop: StopCondition,
-        rate: Option<f64>,
-    ) -> BenchResults {
-        run_with_timeout(endpoint, 1, stop, rate, Duration::from_millis(200))
-    }
-
-    fn run_with_timeout(
-        endpoint: SocketAddr,
-        pipeline: usize,
-        stop: StopCondition,
-        rate: Option<f64>,
-        timeout: Duration,
-    ) -> BenchResults {
-        let driver = RespDriver {
+    ) -> RespDriver {
+        RespDriver {
             database: 0,
             endpoints: vec![endpoint; 2],
             owners: None,
@@ -633,9 +614,18 @@ mod tests {
             pace: RequestPacer::new(Duration::ZERO, stop, rate),
             open_loop: rate.is_some(),
             pipeline,
-            timeout,
-        };
+            timeout: Duration::from_secs(60),
+        }
+    }
+
+    fn run(driver: RespDriver) -> BenchResults {
         driver.connect().unwrap().run(Instant::now()).unwrap()
+    }
+
+    /// Runs against a server that does not reply.
+    fn run_into_timeouts(driver: RespDriver) -> BenchResults {
+        let timeout = Duration::from_millis(200);
+        run(RespDriver { timeout, ..driver })
     }
 
     #[test]
@@ -646,7 +636,12 @@ mod tests {
             _ => Some(b"-BUSY try again\r\n"),
         });
         for (pipeline, rate) in [(1, None), (4, None), (1, Some(5e3)), (4, Some(5e3))] {
-            let tally = run(endpoint, pipeline, StopCondition::Requests(400), rate);
+            let tally = run(driver(
+                endpoint,
+                pipeline,
+                StopCondition::Requests(400),
+                rate,
+            ));
             assert_eq!(tally.succeeded_total() + tally.errors["BUSY"].count, 400);
             assert_eq!(tally.errors["BUSY"].example, "BUSY try again");
             assert!(
@@ -668,17 +663,12 @@ mod tests {
         ];
         let words = ["GET key:__key__"; 3].join(" ; ");
         let args = BenchArgs::parse(&format!("-d 0 -- {words}")).unwrap();
-        let driver = RespDriver {
-            database: 0,
-            endpoints: vec![serve(|n| Some(REPLIES[n / 3 % 4][n % 3]))],
-            owners: None,
+        let endpoint = serve(|n| Some(REPLIES[n / 3 % 4][n % 3]));
+        let tally = run(RespDriver {
+            endpoints: vec![endpoint],
             requests: RequestGenerator::new(&args, 0, 1),
-            pace: RequestPacer::new(Duration::ZERO, StopCondition::Requests(8), None),
-            open_loop: false,
-            pipeline: 2,
-            timeout: Duration::from_secs(60),
-        };
-        let tally = driver.connect().unwrap().run(Instant::now()).unwrap();
+            ..driver(endpoint, 2, StopCondition::Requests(8), None)
+        });
         let errors = Vec::from_iter(tally.errors.iter().map(|it| (it.0.as_str(), it.1.count)));
         assert_eq!(errors, [("FIRST", 2), ("LAST", 2), ("MIDDLE", 2)]);
         assert_eq!((tally.succeeded_total(), tally.nulls), (2, 0));
@@ -699,17 +689,12 @@ mod tests {
         assert!((1..10).contains(&absent));
         for (pipeline, rate) in [(1, None), (4, None), (4, Some(5e3))] {
             let clients = 3;
-            let driver = RespDriver {
-                database: 0,
+            let tally = run(RespDriver {
                 endpoints: owners.nodes.repeat(clients),
                 owners: Some(Arc::new(owners.clone())),
                 requests: RequestGenerator::new(&load("sequential"), 0, 1),
-                pace: RequestPacer::new(Duration::ZERO, StopCondition::Requests(400), rate),
-                open_loop: rate.is_some(),
-                pipeline,
-                timeout: Duration::from_secs(60),
-            };
-            let tally = driver.connect().unwrap().run(Instant::now()).unwrap();
+                ..driver(full, pipeline, StopCondition::Requests(400), rate)
+            });
             assert_eq!(tally.succeeded_total(), 400, "{:?}", tally.errors);
             assert_eq!(tally.nulls, 40 * absent as u64);
         }
@@ -718,7 +703,7 @@ mod tests {
     #[test]
     fn connects_again_after_a_hang_up() {
         let endpoint = serve(|n| (n < 10).then_some(b"$2\r\nhi\r\n"));
-        let tally = run(endpoint, 1, StopCondition::Requests(44), None);
+        let tally = run(driver(endpoint, 1, StopCondition::Requests(44), None));
         assert_eq!(tally.succeeded_total(), 40);
         assert_eq!(tally.errors["CONNECTION"].count, 4);
     }
@@ -726,7 +711,7 @@ mod tests {
     #[test]
     fn a_request_without_a_reply_times_out() {
         let endpoint = serve(|n| Some(if n == 0 { b"" } else { b"+\r\n" }));
-        let tally = run_into_timeouts(endpoint, StopCondition::Requests(2), None);
+        let tally = run_into_timeouts(driver(endpoint, 1, StopCondition::Requests(2), None));
         assert_eq!(
             (tally.succeeded_total(), tally.errors["TIMEOUT"].count),
             (0, 2)
@@ -737,14 +722,14 @@ mod tests {
     fn what_was_due_but_never_sent_is_an_error() {
         let endpoint = serve(|_| Some(b""));
         let stop = StopCondition::After(Duration::from_millis(100));
-        let tally = run_into_timeouts(endpoint, stop, Some(1_000.0));
+        let tally = run_into_timeouts(driver(endpoint, 1, stop, Some(1_000.0)));
         assert_eq!(tally.errors["TIMEOUT"].count, 100);
     }
 
     #[test]
     fn a_reply_that_nobody_asked_for_is_an_error() {
         let endpoint = serve(|n| (n == 0).then_some(b"+a\r\n+surplus\r\n"));
-        let tally = run(endpoint, 1, StopCondition::Requests(2), None);
+        let tally = run(driver(endpoint, 1, StopCondition::Requests(2), None));
         assert!(tally.errors.contains_key("PROTOCOL"), "{:?}", tally.errors);
     }
 

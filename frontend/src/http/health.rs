@@ -83,7 +83,7 @@ impl ReadinessState {
 
     /// Why the store can't work; empty = healthy.
     fn ailments(&self) -> Vec<String> {
-        let stuck = "the worker is stuck, most likely in the disk";
+        let stuck = "the worker is stuck, waiting for the disk or a core";
         let stuck = self.stuck.then(|| stuck.to_owned());
         stuck.into_iter().chain(self.disk_full.clone()).collect()
     }

@@ -395,7 +395,7 @@ impl HealthMonitor {
 
     fn judge_worker(&mut self, sample: &HealthSample, before: &HealthCounters) {
         let (readings, now) = (&sample.readings, &sample.counters);
-        let stuck = || "its worker is stuck, most likely in its disk".into();
+        let stuck = || "its worker is stuck, waiting for its disk or a core".into();
         self.note(&WORKER_STUCK, lasting(2, 2), sample.is_stuck.then(stuck));
         let stop = readings.write_stop.map(String::from);
         self.note(&WRITES_STOPPED, lasting(5, 0), stop);

@@ -123,7 +123,9 @@ impl Watchdog {
                 self.pulse.step() == step
             })
         };
-        tracing::error!("the worker is stuck, most likely in the disk: other stores take over");
+        tracing::error!(
+            "the worker is stuck, waiting for the disk or a core: other stores take over"
+        );
         if stays() {
             // A disk that fails does not hang either.
             let tried = try_disk(&self.mailbox, &self.data_dir);

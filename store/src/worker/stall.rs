@@ -42,7 +42,7 @@ pub fn is_turned_away(event: &Event) -> bool {
 /// Ends such an event. A request is refused.
 pub fn turn_away(event: Event) {
     if let Event::Request { sink, token, .. } = event {
-        let why = "the store is stuck, most likely in its disk".into();
+        let why = "the store is stuck, waiting for its disk or a core".into();
         sink.complete(token, Err(RequestError::Unavailable(why)));
     }
 }

@@ -27,7 +27,7 @@ const NODE_KEYS: &str = "node-keys/";
 /// The last password that the files have given to the cluster, or have had in common with it.
 const AGREED_PASSWORD: &str = "agreed-password";
 const PERIOD: Duration = Duration::from_secs(1);
-/// A start waits so long for the cluster to take its new password.
+/// A start waits so long for the cluster to tell its password, and again to take a new one.
 const OFFER_MAX: Duration = Duration::from_secs(2);
 
 /// Reads the hash of the node's password; `None` = it has none. It may wait for the disk.
@@ -60,10 +60,13 @@ pub struct LocalSecrets {
 
 /// Publishes a password that the cluster does not accept, before clients are let in: this start may be the last that it waits for.
 pub async fn offer_password(node: &Node, own: &SecretHashes) {
-    if (own.compare(&node.metadata.latest().records, &[]).password).is_some() {
-        // After a failure, `run` tries again.
-        let offer = store(node, own);
-        node.world.timeout(OFFER_MAX, offer).await;
+    let known = default_passwords(&node.metadata.latest().records).unwrap_or_default();
+    // The copy on disk may be lost, or older than the cluster's password. After a failure, `run` tries again.
+    if own.password.as_ref().is_some_and(|it| !known.contains(it))
+        && let Ok(set) = node.metadata.read(node, OFFER_MAX).await
+        && own.compare(&set.records, &[]).password.is_some()
+    {
+        node.world.timeout(OFFER_MAX, store(node, own)).await;
     }
 }
 

@@ -137,3 +137,26 @@ fn a_node_that_was_started_with_a_password_is_never_open() {
     assert_eq!(ask(&mut node.client(), "GET a"), "NOAUTH");
     logged_in(node, "second");
 }
+
+#[test]
+fn a_new_password_holds_from_the_start_although_the_copy_of_the_users_is_lost() {
+    let mut cluster = Cluster::new(1);
+    let (file, node) = (cluster.root().join("password"), &mut cluster.nodes[0]);
+    let flag = format!("--requirepass-file={}", file.display());
+    node.flags.push(flag);
+    std::fs::write(&file, "first\n").unwrap();
+    node.start();
+    let copy = node.data_dir.join("CREDENTIALS");
+    let record = rangekv_proto::hex::hex(b"agreed-password");
+    until("the cluster has the password", || {
+        let text = std::fs::read_to_string(&copy).map_err(|error| error.to_string())?;
+        text.contains(&record).then_some(()).ok_or(text)
+    });
+    node.kill();
+
+    std::fs::remove_file(&copy).unwrap();
+    std::fs::write(&file, "second\n").unwrap();
+    node.start();
+    assert_eq!(settled(&mut node.client(), "AUTH first"), "WRONGPASS");
+    logged_in(node, "second");
+}

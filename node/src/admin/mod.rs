@@ -76,10 +76,8 @@ impl<'a> ClusterAdmin<'a> {
 /// The placement state after `kind`.
 pub async fn placement_state(node: &Node, kind: Kind) -> Result<PlacementState, AdminError> {
     let reply = node.client.placement(kind, CALL_TIME_MAX).await?;
-    match reply.state {
-        Some(state) if reply.error.is_empty() => Ok(state),
-        _ => Err(AdminError::Refused(reply.error)),
-    }
+    let state = reply.state.filter(|_| reply.error.is_empty());
+    state.ok_or(AdminError::Refused(reply.error))
 }
 
 /// The placement state as it is now.

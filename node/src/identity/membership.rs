@@ -93,7 +93,7 @@ impl Membership {
             files: data.files.clone(),
             supports: data.supports,
             incarnation: data.incarnation(),
-            replaces: replacement.map(|it| it.old.incarnation),
+            replaces: replacement.and_then(|it| it.is_removed.then_some(it.old.incarnation)),
             taken: watch::Sender::new(data.identity().cloned()),
             data: Mutex::new(data),
             asked_name,
@@ -414,18 +414,20 @@ mod tests {
 
     #[test]
     fn a_call_for_the_store_that_it_replaces_is_no_sign_of_a_wipe() {
-        let dir = tempfile::tempdir().unwrap();
         let old = r#"{"cluster": 7, "store": 2, "name": "n2", "incarnation": 5}"#;
-        let record = ReplacementRecord {
-            old: serde_json::from_str(old).unwrap(),
-            contacts: vec![],
-            is_removed: true,
-        };
-        let files = membership(dir.path(), "n2").files.clone();
-        crate::identity::atomic_file::write(&*files, "replacement", FORMAT, &record).unwrap();
-        drop(files);
-        let successor = membership(dir.path(), "n2");
-        for (incarnation, is_wiped) in [(5, false), (6, true)] {
+        for (is_removed, incarnation, is_wiped) in
+            [(true, 5, false), (true, 6, true), (false, 5, true)]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let record = ReplacementRecord {
+                old: serde_json::from_str(old).unwrap(),
+                contacts: vec![],
+                is_removed,
+            };
+            let files = membership(dir.path(), "n2").files.clone();
+            crate::identity::atomic_file::write(&*files, "replacement", FORMAT, &record).unwrap();
+            drop(files);
+            let successor = membership(dir.path(), "n2");
             successor.was_called(&record.old.greeting(StoreId(2), incarnation));
             assert_eq!(successor.notice().is_some(), is_wiped);
         }

@@ -130,8 +130,7 @@ impl MetadataCache {
         }
         let mut known = self.known.subscribe();
         let confirmed = world.timeout(within, known.wait_for(|known| known.is_confirmed));
-        let set = confirmed.await?.ok()?.set.clone();
-        Some(set)
+        Some(confirmed.await?.ok()?.set.clone())
     }
 
     /// Tells `watcher` of the copy now, and of each later one before its change is acknowledged.

@@ -2,6 +2,7 @@
 //!
 //! Invariant start-destroys-nothing: opening RocksDB deletes the files that its MANIFEST does not name, and opening the log erases a
 //! torn tail. So both are first read without any write, and opened only if they are whole.
+#![cfg(feature = "rocks")]
 
 use crate::engine::mem::MemEngine;
 use crate::engine::rocks::{self, OpenError};

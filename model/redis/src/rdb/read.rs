@@ -109,10 +109,10 @@ impl ElementBuffer<'_> {
 
     fn count_memory(&mut self, bytes: usize) -> RdbResult<()> {
         (self.spend)(bytes);
-        rangekv_model::memory::make(bytes);
         self.chunk_bytes = self.chunk_bytes.saturating_sub(bytes);
         let left = self.budget_bytes.checked_sub(bytes);
         self.budget_bytes = left.ok_or(CommandError::TooMuch)?;
+        rangekv_model::memory::make(bytes);
         Ok(())
     }
 }

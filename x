@@ -2,7 +2,7 @@
 # The one command to know.
 #
 #   ./x demo [FLAGS]      install what is missing, build, then run a cluster of 5 stores here
-#   ./x demo --release    the same with the build of a release, which is faster and takes twice as long to compile
+#   ./x demo --release    the same with the build of a release, which is faster and takes longer to compile
 #   ./x test              install what is missing, then run the tests that every change must pass
 #   ./x test --quick      only those that start no store and no container
 #   ./x test --long       the tests that are too slow for every change, slice by slice: hours

@@ -60,14 +60,15 @@ pub fn all() -> Vec<(&'static str, RunParameters)> {
         _ => (bug.name(), Clients::Plain),
     });
     let of_backups = StoreBug::OF_BACKUPS.map(|bug| {
-        let of_transactions = ["locks", "unprepared", "chunks", "hold_", "entries"];
-        let crosses = of_transactions
-            .iter()
-            .any(|word| bug.name().starts_with(word));
-        let clients = if crosses {
-            Clients::CrossRange
-        } else {
-            Clients::Plain
+        // These need transactions, or a check of several keys.
+        let clients = match bug {
+            StoreBug::BarrierNotConfirmed
+            | StoreBug::EntriesFromApplied
+            | StoreBug::ChunksPassedEarly
+            | StoreBug::LocksNotSettled
+            | StoreBug::UnpreparedSettled
+            | StoreBug::LocksNotReadAgain => Clients::CrossRange,
+            _ => Clients::Plain,
         };
         (
             bug.name(),

@@ -344,6 +344,12 @@ impl Cluster {
             let is_barrier = matches!(call, Call::Ask(_, _, question::Kind::Barrier(_)));
             if !self.healed && self.rng.random_bool(if is_barrier { 0.04 } else { 0.002 }) {
                 late += exponential(&mut self.rng, 150 * MS);
+                // The limit of barriers adapts to such pauses. In one seed of eight, they outlast it.
+                if let Call::Ask(_, _, question::Kind::Barrier(barrier)) = &call
+                    && self.seed % 8 == 3
+                {
+                    late += barrier.limit_us * 1_000;
+                }
             }
             let token = self.token();
             let backups = self.backups.as_mut().expect("a run with a backup");

@@ -304,14 +304,18 @@ fn a_listing_shows_objects_that_are_gone_or_cut_short() {
 
 #[test]
 fn clocks_that_were_wrong_misdate_only_their_own_points() {
-    for wrong in [1_002, 9_000] {
+    for wrong in [1_001, 9_000] {
         let target = Rc::default();
         let mut writer = writer(&target, "", 1, "").unwrap();
         for (n, second) in (1..).zip([1_000, 1_009, 1_018, wrong, 1_020, 1_028]) {
             writer.write(&keys::record_key(Database::new(0), b"key"), Some(&[n]));
             writer.point(second * 1_000, 1, 13, Catalog::default());
+            if second == wrong {
+                writer.point((second + 2) * 1_000, 1, 13, Catalog::default());
+            }
             block_on(writer.store(None)).unwrap();
         }
+        assert_eq!(restored(&target, "", wrong), Ok(4));
         let found = [1_002, 1_012, 1_019, 1_023, 1_038].map(|second| restored(&target, "", second));
         assert_eq!(found, [1, 2, 3, 5, 6].map(Ok));
         assert_eq!(
@@ -320,6 +324,25 @@ fn clocks_that_were_wrong_misdate_only_their_own_points() {
                 .0,
             1_028_000
         );
+    }
+}
+
+/// The backup of a table knows only the time of its point.
+#[test]
+fn an_exact_time_names_its_point_although_the_clocks_have_gone_back() {
+    let seconds = [1_000, 1_009, 1_018, 1_027, 1_010, 1_012];
+    for points_per_object in [1, 2, 3, 6] {
+        let target = Rc::default();
+        let mut writer = writer(&target, "", 1, "").unwrap();
+        for (n, second) in (1..).zip(seconds) {
+            writer.write(&keys::record_key(Database::new(0), b"key"), Some(&[n]));
+            writer.point(second * 1_000, 1, 13, Catalog::default());
+            if n % points_per_object == 0 {
+                block_on(writer.store(None)).unwrap();
+            }
+        }
+        let found = seconds.map(|second| restored(&target, "", second));
+        assert_eq!(found, [1, 2, 3, 4, 5, 6].map(Ok));
     }
 }
 

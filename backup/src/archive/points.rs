@@ -54,6 +54,22 @@ impl RestorePoint {
 /// An object that can't be read: its number and its fault.
 type UnreadableObject = Option<(u64, String)>;
 
+/// The windows that span `at_ms`, if there are several.
+fn overlapping(windows: &[Window], at_ms: u64) -> Vec<&Window> {
+    let covers = |it: &&Window| (it.first_ms..=it.last_ms).contains(&at_ms);
+    let found = Vec::from_iter(windows.iter().filter(covers));
+    if found.len() > 1 { found } else { Vec::new() }
+}
+
+/// The last point of `window` in `object` that is not after `at_ms`. If the clocks went back, other points of the object have such times too.
+fn last_point(object: &Object, window: &Window, at_ms: u64) -> Option<Point> {
+    let last_ms = as_of(object, window).unwrap_or(window).last_ms;
+    let mut runs = object.points.chunk_by(|a, b| a.time_ms < b.time_ms);
+    let run = runs.rfind(|run| run.iter().any(|it| it.time_ms == last_ms))?;
+    let times = window.first_ms..=window.last_ms.min(at_ms);
+    run.iter().rfind(|it| times.contains(&it.time_ms)).copied()
+}
+
 impl Archive {
     /// As [`point`](Self::point), for a restore or an export. Fails unless the point is [listed](super::contents), and the objects give the
     /// last checksums that the cluster has stored before it. That reads them all once. A [forced](Self::forced) point only needs its objects.
@@ -75,10 +91,9 @@ impl Archive {
                     early_ms / 1_000
                 ));
             }
-            let covers = |it: &&Window| (it.first_ms..=it.last_ms).contains(&at_ms);
-            if index.windows.iter().filter(covers).count() > 1 {
+            if !overlapping(&index.windows, at_ms).is_empty() {
                 (self.warn)(format!(
-                    "the cluster's clocks have shown {at} more than once: this is the point in the longest run of points"
+                    "the cluster's clocks have shown {at} more than once: this is the last point with exactly that time, or else the one in the longest run of points"
                 ));
             }
         }
@@ -133,8 +148,17 @@ impl Archive {
         let windows = &newest.object.windows;
         // Wrong clocks make windows that are out of order, or overlap. They are seldom wrong for long.
         let earlier = windows.iter().filter(|it| it.first_ms <= at_ms);
-        let nearest =
+        let mut nearest =
             earlier.max_by_key(|it| (it.last_ms.min(at_ms), it.last_ms.abs_diff(it.first_ms)));
+        // A job names its point by the exact time, so that point counts before a longer window.
+        for window in overlapping(windows, at_ms) {
+            if let (Some(holder), _) = self.search(window, at_ms).await?
+                && last_point(&self.read(holder).await?.object, window, at_ms)
+                    .is_some_and(|it| it.time_ms == at_ms)
+            {
+                nearest = Some(window);
+            }
+        }
         let Some(window) = windows.last().filter(|_| at_ms == u64::MAX).or(nearest) else {
             return Err(match (windows.first(), unreadable) {
                 (Some(oldest), _) => Error::Refused(format!(
@@ -160,10 +184,7 @@ impl Archive {
         let mut found = None;
         if let Some(holder) = holder {
             let holder = self.read(holder).await?;
-            let mut points = holder.object.points.iter().rev();
-            let times = window.first_ms..=window.last_ms.min(at_ms);
-            let point = points.find(|point| times.contains(&point.time_ms)).copied();
-            found = point.map(|point| (holder, point));
+            found = last_point(&holder.object, window, at_ms).map(|point| (holder, point));
         }
         match (found, unreadable) {
             (Some((holder, point)), None) => self.complete(&holder, point).await,
@@ -211,8 +232,7 @@ impl Archive {
                     continue;
                 }
             };
-            let mut points = object.object.points.iter();
-            let near = points.find(|it| (window.first_ms..=at_ms).contains(&it.time_ms));
+            let near = last_point(&object.object, window, at_ms);
             match (near, as_of(&object.object, window)) {
                 (_, None) => low = middle + 1,
                 (_, Some(last)) if last.last_ms <= at_ms => {

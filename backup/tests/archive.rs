@@ -346,6 +346,35 @@ fn an_exact_time_names_its_point_although_the_clocks_have_gone_back() {
     }
 }
 
+#[test]
+fn damage_in_another_window_with_the_same_times_fails_no_restore() {
+    let target = Rc::<Memory>::default();
+    let mut writer = writer(&target, "", 1, "").unwrap();
+    let objects: [(u64, &[u64]); 4] = [
+        (1, &[101]),
+        (1, &[]),
+        (1, &[110, 119]),
+        (4, &[100, 109, 118, 127]),
+    ];
+    for (full_backup, seconds) in objects {
+        writer.write(
+            &keys::record_key(Database::new(0), b"key"),
+            Some(&[full_backup as u8]),
+        );
+        for second in seconds {
+            writer.point(second * 1_000, full_backup, 13, Catalog::default());
+        }
+        block_on(writer.store(None)).unwrap();
+    }
+    target
+        .objects
+        .borrow_mut()
+        .get_mut(&name(1))
+        .unwrap()
+        .truncate(10);
+    assert_eq!(restored(&target, "", 109), Ok(4));
+}
+
 fn checksums_of(records: &Records) -> Checksums {
     let mut sums = checksums::empty(Vec::new());
     checksums::add_span(&mut sums, records, &everything(), u64::MAX).unwrap();

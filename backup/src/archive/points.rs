@@ -153,8 +153,8 @@ impl Archive {
         // A job names its point by the exact time, so that point counts before a longer window.
         for window in overlapping(windows, at_ms) {
             if let (Some(holder), _) = self.search(window, at_ms).await?
-                && last_point(&self.read(holder).await?.object, window, at_ms)
-                    .is_some_and(|it| it.time_ms == at_ms)
+                && let Ok(holder) = self.try_read(holder).await?
+                && last_point(&holder.object, window, at_ms).is_some_and(|it| it.time_ms == at_ms)
             {
                 nearest = Some(window);
             }

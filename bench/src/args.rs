@@ -124,9 +124,9 @@ pub struct BenchArgs {
 
     /// Redis only: send these words instead of a --command. Each word may contain one placeholder:
     /// `__key__` for the twelve digits of the request's key, `__other__` for those of another random
-    /// key, or `__value__` for a value. The word `__number__` is the key's number without
-    /// leading zeros. The word ';' separates commands. They count as one request,
-    /// which fails if any of them answers with an error.
+    /// key, `__collection__` for those of its collection, or `__value__` for a value.
+    /// The word `__number__` is the key's number without leading zeros. The word ';' separates
+    /// commands. They count as one request, which fails if any of them answers with an error.
     #[arg(last = true, value_name = "WORD", conflicts_with_all = ["command", "cluster", "preload", "key_prefix"])]
     pub words: Vec<String>,
 }

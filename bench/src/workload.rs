@@ -68,24 +68,14 @@ pub enum Op {
 /// Moves 1 from one account to another, which may lie in another range.
 const TRANSFER: &str = "redis.call('decr', KEYS[1]) return redis.call('incr', KEYS[2])";
 
-/// A word of a command.
-#[derive(PartialEq)]
-enum TemplateWord {
-    /// A fixed text.
-    Text(&'static str),
-    /// A string's key.
-    Key,
-    /// A collection's key.
-    Collection,
-    /// An element's name.
-    Element,
-    /// The element's number in decimal.
-    Number,
-    /// A random value.
-    Value,
-    /// The key of another string, at random.
-    Other,
-}
+// The placeholders in the words of a command. `BenchArgs::words` describes them.
+const KEY: &str = "__key__";
+const OTHER: &str = "__other__";
+const COLLECTION: &str = "__collection__";
+const NUMBER: &str = "__number__";
+const VALUE: &str = "__value__";
+/// The name of an element in a collection.
+const ELEMENT: &str = "e__key__";
 
 impl Op {
     /// All commands, in the order of their discriminants.
@@ -95,45 +85,40 @@ impl Op {
 
     /// The command's name in Redis.
     pub fn name(self) -> &'static str {
-        match self.words()[0] {
-            TemplateWord::Text(name) => name,
-            _ => unreachable!("a command begins with its name"),
-        }
+        self.words()[0]
     }
 
-    fn words(self) -> &'static [TemplateWord] {
-        use TemplateWord::{Collection, Element, Key, Number, Other, Text, Value};
+    fn words(self) -> &'static [&'static str] {
         match self {
-            Op::Set => &[Text("SET"), Key, Value],
-            Op::Get => &[Text("GET"), Key],
-            Op::Incr => &[Text("INCR"), Key],
-            Op::Hset => &[Text("HSET"), Collection, Element, Value],
-            Op::Hget => &[Text("HGET"), Collection, Element],
-            Op::Sadd => &[Text("SADD"), Collection, Element],
-            Op::Sismember => &[Text("SISMEMBER"), Collection, Element],
-            Op::Zadd => &[Text("ZADD"), Collection, Number, Element],
-            Op::Zscore => &[Text("ZSCORE"), Collection, Element],
-            Op::Zrank => &[Text("ZRANK"), Collection, Element],
+            Op::Set => &["SET", KEY, VALUE],
+            Op::Get => &["GET", KEY],
+            Op::Incr => &["INCR", KEY],
+            Op::Hset => &["HSET", COLLECTION, ELEMENT, VALUE],
+            Op::Hget => &["HGET", COLLECTION, ELEMENT],
+            Op::Sadd => &["SADD", COLLECTION, ELEMENT],
+            Op::Sismember => &["SISMEMBER", COLLECTION, ELEMENT],
+            Op::Zadd => &["ZADD", COLLECTION, NUMBER, ELEMENT],
+            Op::Zscore => &["ZSCORE", COLLECTION, ELEMENT],
+            Op::Zrank => &["ZRANK", COLLECTION, ELEMENT],
             Op::Zrange => &[
-                Text("ZRANGEBYSCORE"),
-                Collection,
-                Number,
-                Text("+inf"),
-                Text("LIMIT"),
-                Text("0"),
-                Text("10"),
+                "ZRANGEBYSCORE",
+                COLLECTION,
+                NUMBER,
+                "+inf",
+                "LIMIT",
+                "0",
+                "10",
             ],
-            Op::Lpush => &[Text("LPUSH"), Collection, Value],
-            Op::Lrange => &[Text("LRANGE"), Collection, Text("0"), Text("9")],
-            Op::Lindex => &[Text("LINDEX"), Collection, Number],
-            Op::Mset2 => &[Text("MSET"), Key, Value, Other, Value],
-            #[rustfmt::skip]
+            Op::Lpush => &["LPUSH", COLLECTION, VALUE],
+            Op::Lrange => &["LRANGE", COLLECTION, "0", "9"],
+            Op::Lindex => &["LINDEX", COLLECTION, NUMBER],
+            Op::Mset2 => &["MSET", KEY, VALUE, OTHER, VALUE],
             Op::Mset10 => &[
-                Text("MSET"), Key, Value, Other, Value, Other, Value, Other, Value, Other, Value,
-                Other, Value, Other, Value, Other, Value, Other, Value, Other, Value,
+                "MSET", KEY, VALUE, OTHER, VALUE, OTHER, VALUE, OTHER, VALUE, OTHER, VALUE, OTHER,
+                VALUE, OTHER, VALUE, OTHER, VALUE, OTHER, VALUE, OTHER, VALUE,
             ],
-            Op::Bank => &[Text("EVAL"), Text(TRANSFER), Text("2"), Key, Other],
-            Op::Custom => &[Text("custom")],
+            Op::Bank => &["EVAL", TRANSFER, "2", KEY, OTHER],
+            Op::Custom => &["custom"],
         }
     }
 
@@ -163,7 +148,7 @@ impl Op {
     }
 
     fn writes_value(self) -> bool {
-        self.words().contains(&TemplateWord::Value)
+        self.words().contains(&VALUE)
     }
 }
 
@@ -183,54 +168,32 @@ enum TemplateSegment {
     Value,
 }
 
-fn template(op: Op, key_prefix: &str, value_bytes: usize) -> Vec<TemplateSegment> {
-    let words = op.words();
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    let mut segments = Vec::new();
-    let key = |digits| (key_prefix, key_prefix.len() + KEY_DIGITS, Some(digits));
-    for word in words {
-        let (prefix, length, segment) = match word {
-            TemplateWord::Text(text) => (*text, text.len(), None),
-            TemplateWord::Key => key(TemplateSegment::KeyDigits),
-            TemplateWord::Other => key(TemplateSegment::OtherDigits),
-            TemplateWord::Collection => key(TemplateSegment::CollectionDigits),
-            TemplateWord::Element => ("e", 1 + KEY_DIGITS, Some(TemplateSegment::KeyDigits)),
-            TemplateWord::Value => ("", value_bytes, Some(TemplateSegment::Value)),
-            TemplateWord::Number => {
-                segments.push(TemplateSegment::Bytes(std::mem::take(&mut bytes)));
-                segments.push(TemplateSegment::Number);
-                continue;
-            }
-        };
-        bytes.extend(format!("${length}\r\n{prefix}").into_bytes());
-        if let Some(segment) = segment {
-            segments.push(TemplateSegment::Bytes(std::mem::take(&mut bytes)));
-            segments.push(segment);
-        }
-        bytes.extend(b"\r\n");
-    }
-    segments.push(TemplateSegment::Bytes(bytes));
-    segments
-}
-
-fn custom_template(commands: &[&[String]], value_bytes: usize) -> Vec<TemplateSegment> {
+/// Encodes commands with placeholders. A word that is only the placeholder of a key gets `key_prefix`.
+fn template(
+    commands: &[&[impl AsRef<str>]],
+    key_prefix: &str,
+    value_bytes: usize,
+) -> Vec<TemplateSegment> {
     let (mut segments, mut text) = (Vec::new(), String::new());
     for words in commands {
         text += &format!("*{}\r\n", words.len());
-        for word in *words {
-            if word == "__number__" {
+        for word in words.iter().map(AsRef::as_ref) {
+            if word == NUMBER {
                 let before = TemplateSegment::Bytes(std::mem::take(&mut text).into_bytes());
                 segments.extend([before, TemplateSegment::Number]);
                 continue;
             }
             let mut placeholders = [
-                ("__key__", KEY_DIGITS, TemplateSegment::KeyDigits),
-                ("__other__", KEY_DIGITS, TemplateSegment::OtherDigits),
-                ("__value__", value_bytes, TemplateSegment::Value),
+                (KEY, KEY_DIGITS, TemplateSegment::KeyDigits),
+                (OTHER, KEY_DIGITS, TemplateSegment::OtherDigits),
+                (COLLECTION, KEY_DIGITS, TemplateSegment::CollectionDigits),
+                (VALUE, value_bytes, TemplateSegment::Value),
             ]
             .into_iter();
             let found = placeholders.find_map(|it| Some((word.split_once(it.0)?, it.1, it.2)));
             if let Some(((before, after), length, segment)) = found {
+                let is_key = [KEY, OTHER, COLLECTION].contains(&word);
+                let before = if is_key { key_prefix } else { before };
                 text += &format!("${}\r\n{before}", before.len() + length + after.len());
                 segments.extend([TemplateSegment::Bytes(text.into_bytes()), segment]);
                 text = format!("{after}\r\n");
@@ -282,9 +245,9 @@ impl RequestGenerator {
         let usual_prefix = args.command.map_or("key:", Op::key_prefix);
         let key_prefix = args.key_prefix.as_deref().unwrap_or(usual_prefix);
         let custom = Vec::from_iter(args.words.split(|it| it == ";").filter(|it| !it.is_empty()));
-        let template = |op| match op {
-            Op::Custom => custom_template(&custom, args.value_size),
-            _ => template(op, key_prefix, args.value_size),
+        let template = |op: Op| match op {
+            Op::Custom => template(&custom, "", args.value_size),
+            _ => template(&[op.words()], key_prefix, args.value_size),
         };
         Self {
             replies: custom.len().max(1),
@@ -304,12 +267,12 @@ impl RequestGenerator {
 
     /// The hash slot of the request's key.
     pub fn slot(&mut self, RequestSpec { op, n }: RequestSpec) -> u16 {
-        let of = |word: &TemplateWord| match word {
-            TemplateWord::Key => Some(n),
-            TemplateWord::Collection => Some(n % self.collections),
-            _ => None,
-        };
-        let digits = digits(op.words().iter().find_map(of).unwrap_or(n));
+        let is_collection = op.words().contains(&COLLECTION);
+        let digits = digits(if is_collection {
+            n % self.collections
+        } else {
+            n
+        });
         self.key.truncate(self.key_prefix.len());
         self.key.extend_from_slice(&digits);
         slots::slot(&self.key)

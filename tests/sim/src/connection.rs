@@ -644,11 +644,11 @@ impl Cluster {
                 (now - owed.late_at) as f64 / 1e9
             ));
         }
-        if owed.holds_back {
-            let late_at = now + self.answer_time_max();
-            for behind in &mut self.connections[c].owed {
-                behind.late_at = behind.late_at.max(late_at);
-            }
+        // Even in an unordered pipeline, a command that holds others back may itself wait for those before it.
+        let late_at = now + self.answer_time_max();
+        let later = self.connections[c].owed.iter_mut();
+        for behind in later.skip_while(|it| !owed.holds_back && !it.holds_back) {
+            behind.late_at = behind.late_at.max(late_at);
         }
         if let Some(waits) = &mut self.waits {
             // A store whose disk hangs loses what it had taken, as one that crashes.

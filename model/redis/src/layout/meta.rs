@@ -26,12 +26,12 @@ use super::packed::PackedElements;
 use super::value::{self, ValueKind, ValueRecord};
 use bytes::Bytes;
 
-/// How Redis would have stored the collection: what `OBJECT ENCODING` answers.
+/// How Redis would have stored the collection: what `OBJECT ENCODING` answers. Lists ignore it, since their size decides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ObjectEncoding {
     /// `listpack`.
     Small = 0,
-    /// `hashtable`, `skiplist` or `quicklist`.
+    /// `hashtable` or `skiplist`.
     Large = 1,
     /// `intset`.
     Integers = 2,

@@ -93,6 +93,11 @@ impl Listpack {
         self.count
     }
 
+    /// Their encoded size, without the header.
+    pub fn element_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Adds an integer.
     pub fn number(&mut self, number: i64) {
         let bytes = number.to_le_bytes();

@@ -18,13 +18,15 @@ use bytes::Bytes;
 use rangekv_model::eval::View;
 
 /// What `OBJECT ENCODING` answers.
-pub(super) fn encoding(meta: &CollectionMeta) -> &'static str {
+pub(super) fn encoding(view: &dyn View, collection: &Collection) -> &'static str {
+    let meta = &collection.meta;
     match (meta.kind, meta.encoding) {
         (ValueKind::Suggestions, _) => "raw",
+        (ValueKind::List, _) if list::fits_listpack(view, collection) => "listpack",
+        (ValueKind::List, _) => "quicklist",
         (ValueKind::Hash, ObjectEncoding::Small) if meta.next_expiry_ms.is_some() => "listpackex",
         (_, ObjectEncoding::Small) => "listpack",
         (ValueKind::Set, ObjectEncoding::Integers) => "intset",
-        (ValueKind::List, _) => "quicklist",
         (ValueKind::SortedSet, _) => "skiplist",
         _ => "hashtable",
     }

@@ -134,7 +134,7 @@ impl<'k> StoredValue<'k> {
 }
 
 /// What `OBJECT ENCODING` answers.
-pub(crate) fn encoding(value: &ValueRecord<Bytes>) -> &'static str {
+pub(crate) fn encoding(view: &dyn View, key: &Bytes, value: &ValueRecord<Bytes>) -> &'static str {
     match value.kind {
         ValueKind::String => string_type::encoding(value),
         ValueKind::LargeString | ValueKind::Json => "raw",
@@ -144,9 +144,8 @@ pub(crate) fn encoding(value: &ValueRecord<Bytes>) -> &'static str {
         | ValueKind::Set
         | ValueKind::SortedSet
         | ValueKind::Suggestions
-        | ValueKind::Unknown => {
-            CollectionMeta::parse(value).map_or("unknown", |meta| collection_type::encoding(&meta))
-        }
+        | ValueKind::Unknown => Collection::parse(key, value)
+            .map_or("unknown", |it| collection_type::encoding(view, &it)),
     }
 }
 

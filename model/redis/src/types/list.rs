@@ -12,20 +12,17 @@ use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::collection::Collection;
-use crate::layout::meta::ObjectEncoding;
 use crate::layout::position::{self, ListEnd, PositionedElement};
 use crate::layout::value::ValueKind;
 use crate::number::{integer, integer_within, positive, range_within};
-use crate::rdb::{RdbWriter, kind};
+use crate::rdb::{Listpack, RdbWriter, kind};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
-/// Up to these bounds, Redis certainly keeps a list in one `listpack`. It allows 8 KiB of elements,
-/// which are not counted here.
-const SMALL_ENTRIES_MAX: usize = 128;
-const SMALL_BYTES_MAX: usize = 60;
+/// The bytes of encoded elements that Redis keeps in one `listpack`, with its default `list-max-listpack-size`.
+const LISTPACK_BYTES_MAX: usize = 8 << 10;
 
 const ENDS: [(&str, ListEnd); 2] = [("left", ListEnd::Left), ("right", ListEnd::Right)];
 
@@ -36,8 +33,16 @@ fn open(call: &mut CommandCall) -> CommandResult<Option<Collection>> {
 /// Adds an element to an end.
 pub(crate) fn add(call: &mut CommandCall, list: &mut Collection, end: ListEnd, value: &[u8]) {
     position::push(call, list, end, Bytes::copy_from_slice(value));
-    let large = list.len() > SMALL_ENTRIES_MAX || value.len() > SMALL_BYTES_MAX;
-    list.grow_if(large);
+}
+
+/// Whether Redis would store these elements in one `listpack`. Stops reading at the first element that does not fit.
+pub(super) fn fits_listpack(view: &dyn View, list: &Collection) -> bool {
+    let mut listpack = Listpack::default();
+    position::visit(list, view, false, &mut |_, element| {
+        listpack.text(&element[..element.len().min(LISTPACK_BYTES_MAX)]);
+        continue_if(listpack.element_bytes() <= LISTPACK_BYTES_MAX)
+    });
+    listpack.element_bytes() <= LISTPACK_BYTES_MAX
 }
 
 /// The event of a push to an end.
@@ -149,15 +154,11 @@ pub(crate) fn lindex(call: &mut CommandCall) -> CommandResult {
 
 /// `LSET key index element`.
 pub(crate) fn lset(call: &mut CommandCall) -> CommandResult {
-    let mut list = open(call)?.ok_or(CommandError::NoSuchKey)?;
+    let list = open(call)?.ok_or(CommandError::NoSuchKey)?;
     let index = integer(&call.args[2])?;
     let (position, _) =
         at_index(call, &list, index).ok_or(CommandError::Of("ERR index out of range"))?;
     let value = Bytes::copy_from_slice(&call.args[3]);
-    if value.len() > SMALL_BYTES_MAX && list.meta.encoding == ObjectEncoding::Small {
-        list.grow_if(true);
-        call.save(&list);
-    }
     position::set(call, &list, &position, value);
     call.notify(EventClasses::LIST, "lset", 1);
     Ok(reply::ok())
@@ -197,8 +198,6 @@ pub(crate) fn linsert(call: &mut CommandCall) -> CommandResult {
         Some(neighbours) => position::insert(call, &mut list, neighbours, pivot_side, copy),
         None => position::push(call, &mut list, end, copy),
     }
-    let large = list.len() > SMALL_ENTRIES_MAX || value.len() > SMALL_BYTES_MAX;
-    list.grow_if(large);
     call.save_and_notify(&list, "linsert");
     Ok(reply::int(list.len() as i64))
 }

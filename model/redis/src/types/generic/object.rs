@@ -9,8 +9,8 @@ use crate::error::CommandError;
 use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
-use crate::types::data_type::encoding;
-use crate::types::{hash, set, zset};
+use crate::types::string::string_type;
+use crate::types::{data_type::encoding, hash, set, zset};
 use bytes::Bytes;
 
 /// Redis shares the integers from 0 up to here, and answers this reference count for them.
@@ -63,7 +63,7 @@ pub(crate) fn evaluate(call: &mut CommandCall) -> CommandResult {
         return Ok(reply::nil(call.protocol));
     };
     match &subcommand[..] {
-        b"encoding" => Ok(reply::bulk(encoding(&value).as_bytes())),
+        b"encoding" => Ok(reply::bulk(encoding(&*call.txn, &key, &value).as_bytes())),
         b"refcount" => Ok(reply::int(references(&value))),
         b"freq" => Ok(reply::int(cache.ok_or(NO_FREQUENCY)?.frequency(&key) as i64)),
         _ => Ok(reply::int(
@@ -82,7 +82,7 @@ pub(crate) fn debug(call: &mut CommandCall) -> CommandResult {
     let value = call.inspect(&key).ok_or(CommandError::NoSuchKey)?;
     // The length does not include the type byte.
     let length = dump::payload(call, &key, &value)?.len() - 1;
-    let (references, encoding) = (references(&value), encoding(&value));
+    let (references, encoding) = (references(&value), encoding(&*call.txn, &key, &value));
     let mut reply = ReplyWriter::new(call.protocol);
     reply.simple(&format!(
         "Value at:0x0 refcount:{references} encoding:{encoding} serializedlength:{length} lru:0 lru_seconds_idle:0"
@@ -93,7 +93,7 @@ pub(crate) fn debug(call: &mut CommandCall) -> CommandResult {
 fn references(value: &ValueRecord<Bytes>) -> i64 {
     match parse_int(value.payload()) {
         _ if value.kind != ValueKind::String => 1,
-        Some(0..SHARED_INTEGERS) if encoding(value) == "int" => SHARED_REFERENCES,
+        Some(0..SHARED_INTEGERS) if string_type::encoding(value) == "int" => SHARED_REFERENCES,
         _ => 1,
     }
 }
@@ -101,6 +101,7 @@ fn references(value: &ValueRecord<Bytes>) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::harness::Keyspace;
     use crate::layout::value;
     use crate::layout::value::{RAW, TEXT};
 
@@ -119,8 +120,28 @@ mod tests {
             (TEXT, "12", "embstr", false),
         ] {
             let value = ValueRecord::parse(value::string(flags, None, &[text.as_bytes()]));
-            assert_eq!(encoding(&value), expected, "{text:?}");
+            assert_eq!(string_type::encoding(&value), expected, "{text:?}");
             assert_eq!(references(&value) > 1, shared, "{text:?}");
+        }
+    }
+
+    /// Redis 8.8 keeps at most so many of these elements in a `listpack`.
+    #[test]
+    fn the_size_of_a_list_decides_its_encoding() {
+        for (element, fitting) in [
+            ("x".repeat(100), 79),
+            ("7".into(), 4093),
+            ("x".repeat(8185), 1),
+        ] {
+            let mut keyspace = Keyspace::new();
+            keyspace.run(&format!("RPUSH k{}", format!(" {element}").repeat(fitting)));
+            assert_eq!(keyspace.run("OBJECT ENCODING k"), "$8 listpack ");
+            keyspace.run(&format!("LSET k 0 {}", "x".repeat(9000)));
+            assert_eq!(keyspace.run("OBJECT ENCODING k"), "$9 quicklist ");
+            keyspace.run(&format!("LSET k 0 {element}"));
+            assert_eq!(keyspace.run("OBJECT ENCODING k"), "$8 listpack ");
+            keyspace.run(&format!("RPUSH k {element} ten_bytes_"));
+            assert_eq!(keyspace.run("OBJECT ENCODING k"), "$9 quicklist ");
         }
     }
 }
